@@ -35,7 +35,8 @@ func NewAuthority(t *testing.T, name string) *Authority {
 	return a
 }
 
-// Issue returns a certificate and its key in PEM. It is valid for a day, for a server or a client whose name or IP address is host.
+// Issue returns a certificate and its key in PEM. It is valid for a day, for a server or a client
+// whose name or IP address is host.
 func (a *Authority) Issue(t *testing.T, host string) (cert, key string) {
 	t.Helper()
 	leaf := &x509.Certificate{
@@ -55,7 +56,8 @@ func (a *Authority) Issue(t *testing.T, host string) (cert, key string) {
 	return encodePEM("CERTIFICATE", sign(t, leaf, a.certificate, leafKey, a.key)), encodePEM("PRIVATE KEY", der)
 }
 
-// ServerTLS returns the settings of a server at host. With clients, it requires a client certificate from one of those authorities.
+// ServerTLS returns the settings of a server at host. With clients, it requires a client
+// certificate from one of those authorities.
 func (a *Authority) ServerTLS(t *testing.T, host string, clients ...*Authority) *tls.Config {
 	t.Helper()
 	cert, key := a.Issue(t, host)

@@ -61,7 +61,7 @@ func (c *conn) arrival() time.Time {
 	return c.in.due()
 }
 
-// Write sends b, and waits for room where the reader is slow.
+// Write sends b, and blocks while the pipe is full.
 func (c *conn) Write(b []byte) (int, error) {
 	c.net.mu.Lock()
 	defer c.net.mu.Unlock()
@@ -84,7 +84,7 @@ func (c *conn) Write(b []byte) (int, error) {
 	}
 }
 
-// stopped is why nothing more goes through p here, nil if it does. Lock held.
+// stopped returns the error that keeps this end from using p, or nil. The caller holds the lock.
 func (c *conn) stopped(p *pipe, deadline, now time.Time) error {
 	switch {
 	case c.broken != nil:
@@ -126,7 +126,7 @@ func earlier(a, b time.Time) time.Time {
 	return a
 }
 
-// Close ends this side; the peer reads what was sent and then the end.
+// Close ends this side; the peer reads what was sent, and then io.EOF.
 func (c *conn) Close() error {
 	c.net.mu.Lock()
 	defer c.net.mu.Unlock()
@@ -142,7 +142,7 @@ func (c *conn) Close() error {
 	return nil
 }
 
-// reset breaks the connection for both ends. Lock held.
+// reset breaks the connection for both ends. The caller holds the lock.
 func (c *conn) reset(err error) {
 	for _, p := range []*pipe{c.in, c.out} {
 		if p.reset == nil {
@@ -203,7 +203,7 @@ func (h *Host) Listen(port int) (net.Listener, error) {
 	return l, nil
 }
 
-// listen opens a port. Lock held.
+// listen opens a port. The caller holds the lock.
 func (h *Host) listen(port int) (*listener, error) {
 	if port == 0 {
 		port = h.freePort()
@@ -253,7 +253,7 @@ func (l *listener) Close() error {
 	return nil
 }
 
-// close ends the listener and the connections nobody accepted. Lock held.
+// close ends the listener and the connections nobody accepted. The caller holds the lock.
 func (l *listener) close() {
 	if l.closed {
 		return
@@ -309,7 +309,7 @@ func (h *Host) dial(ctx context.Context, addr string, gone func() bool) (net.Con
 	}
 }
 
-// sleep waits, without the lock, until the faults change, until comes or ctx ends.
+// sleep waits, without the lock, until the faults change, the time until is reached, or ctx ends.
 func (n *Network) sleep(ctx context.Context, until time.Time) {
 	changed := n.changed
 	n.mu.Unlock()
@@ -327,7 +327,7 @@ func (n *Network) sleep(ctx context.Context, until time.Time) {
 	}
 }
 
-// connect makes the two ends. Lock held.
+// connect makes the two ends. The caller holds the lock.
 func (h *Host) connect(to *Host, port int) (net.Conn, error) {
 	l := to.listeners[port]
 	if l == nil || len(l.backlog) == cap(l.backlog) {
@@ -338,7 +338,7 @@ func (h *Host) connect(to *Host, port int) (net.Conn, error) {
 	ours := &conn{net: h.net, host: h, peer: to, in: back, out: there, local: from, remote: at}
 	theirs := &conn{net: h.net, host: to, peer: h, in: there, out: back, local: at, remote: from}
 	h.net.conns[ours], h.net.conns[theirs] = struct{}{}, struct{}{}
-	l.backlog <- theirs // room was looked for above, with the lock held since
+	l.backlog <- theirs // does not block: its length was checked under the same lock
 	return ours, nil
 }
 
@@ -358,7 +358,7 @@ type pipe struct {
 	ready  []byte    // arrived
 	size   int       // bytes of both
 	last   time.Time // when the last segment arrives
-	ended  bool      // the writer closed; seen after all else arrived, not before last
+	ended  bool      // the writer closed; the reader sees that after all data, and not before last
 	gone   bool      // the reader closed
 	reset  error     // the connection is broken
 
@@ -376,7 +376,7 @@ func (p *pipe) wake() {
 	}
 }
 
-// arrive moves to ready what has come by now.
+// arrive moves the segments that are due to ready.
 func (p *pipe) arrive(now time.Time) {
 	if !p.net.reach(p.from, p.to) {
 		return
@@ -389,7 +389,7 @@ func (p *pipe) arrive(now time.Time) {
 	p.flight = slices.Delete(p.flight, 0, n)
 }
 
-// put sends as much of b as there is room for and says how much that was.
+// put sends as much of b as fits, and returns the number of bytes.
 func (p *pipe) put(b []byte, now time.Time) int {
 	n := min(len(b), maxPipe-p.size)
 	if n == 0 {
@@ -423,7 +423,7 @@ func (p *pipe) take(b []byte) int {
 	return n
 }
 
-// due is when the reader has something new to look at; zero if nothing is known to come.
+// due returns when the next segment or the end arrives, or zero if neither is on its way.
 func (p *pipe) due() time.Time {
 	switch {
 	case !p.net.reach(p.from, p.to):
@@ -436,7 +436,7 @@ func (p *pipe) due() time.Time {
 	return time.Time{}
 }
 
-// over tells whether the writer's end has been reached.
+// over reports whether the reader has reached the end of the stream.
 func (p *pipe) over(now time.Time) bool {
 	return p.ended && p.size == 0 && p.net.reach(p.from, p.to) && !now.Before(p.last)
 }

@@ -1,40 +1,41 @@
 // Package simtest runs tests in virtual time ([Test]) on an in-memory network with faults
-// ([Network]), and bounds their waits ([Receive]). Only tests import it.
+// ([Network]), and bounds their waits ([Receive]). Only tests import it. A bubble is the group of
+// goroutines that share one virtual clock, as in package testing/synctest.
 //
 // # Data
 //
-// A Network has Hosts, each with a name and an address of 10.0.0.0/16; either is dialled. A host has ports: memberlist transports
-// and listeners. Packets stand for UDP, which gossip uses, and streams for TCP. A stream is two pipes, one a direction, each a
-// queue of segments that carry when they arrive.
+// A Network has Hosts. Each has a name and an address in 10.0.0.0/16, and can be dialed by either.
+// A host has memberlist transports and listeners. Packets stand for UDP, which gossip uses, and
+// streams for TCP. A stream has one pipe for each direction. A pipe is a queue of segments, each
+// with its time of arrival.
 //
-// # Who owns what
+// # Concurrency
 //
-// The package starts no goroutine. One mutex guards a whole network; goroutines wait on channels,
-// with the mutex released, so that a bubble's time moves on. Packets that are delayed are delivered
-// by timers.
+// The network starts no goroutine, and one mutex guards all of it. Goroutines release the mutex and
+// wait on channels, so that virtual time can advance. Timers deliver delayed packets.
 //
 // # Bounds
 //
-// 64 KiB a direction of a stream, after which writes block; 1,024 packets a port,
-// beyond which they are dropped as a kernel does; 4,096 connections that wait to be
-// accepted, beyond which dials are refused.
+//   - A pipe holds 64 KiB. Further writes block.
+//   - A port holds 1,024 packets. Further packets are dropped, as by a kernel.
+//   - A listener has a backlog of 4,096 connections. Further dials are refused.
 //
-// # What is simplified
+// # Differences from a real network
 //
-// Faults follow from the seed as far as scheduling is the same. A stream loses nothing: in a
-// partition it stalls, and goes on where it healed. A reset is seen at once where the hosts reach
-// each other, else when they do again. Pausing a host blocks its reads, writes and dials and keeps
-// its packets, both ways, until Resume; the process that was paused keeps running, since its
-// goroutines can't be stopped: it may find the others dead, where a stopped one would only be late.
+// The same seed gives the same faults only if goroutines are scheduled in the same order. A stream
+// loses no data: it stalls during a partition, and continues afterwards. A peer sees a connection
+// reset as soon as the two hosts can reach each other.
 //
-// Time stops when a bubble's main function returns, so sleep a few seconds at its end to let
-// memberlist finish.
+// Pausing a host blocks its reads, writes and dials, and delays its packets in both directions,
+// until Resume. Its goroutines can't be stopped, so a paused node may declare its peers dead. A
+// process that was really stopped would only be late.
+//
+// Virtual time stops when the test function returns. Sleep for a few seconds at its end, so that
+// memberlist can finish.
 //
 // # The real libzmq
 //
-// [StartZMQ] runs small Python scripts on the real library, for tests that ask
-// whether our side of the wire is understood. Only tests import it.
-//
-// A script talks with its test in lines: what it prints is read with Line, what it
-// reads from its standard input is sent with Say. It is killed with the test.
+// [StartZMQ] runs small Python scripts on the real library, to test that it understands KVCA's side
+// of the protocol. The test reads a script's output with Line, and writes to its standard input
+// with Say. The script is killed when the test ends.
 package simtest

@@ -6,8 +6,9 @@ import (
 	"testing"
 )
 
-// WithEachFieldSet yields, for each exported field of the struct T, its name and a T in which only that field is not zero. The fields of
-// an inner struct come one by one, with names such as Limits.Burst. It fails the test for a type that it can't fill.
+// WithEachFieldSet yields, for each exported field of the struct T, its name and a T in which only
+// that field is not zero. The fields of an inner struct come one by one, with names such as
+// Limits.Burst. It fails the test for a type that it can't fill.
 func WithEachFieldSet[T any](t testing.TB) iter.Seq2[string, *T] {
 	return func(yield func(string, *T) bool) {
 		for _, f := range leafFields(reflect.TypeFor[T]()) {
@@ -37,7 +38,8 @@ func leafFields(of reflect.Type) (leaves []reflect.StructField) {
 	return leaves
 }
 
-// fill sets a value to something other than zero. A slice gets one such element, and a map the zero key with a zero element.
+// fill sets a value to something other than zero. A slice gets one such element, and a map the zero
+// key with a zero element.
 func fill(t testing.TB, v reflect.Value) {
 	switch {
 	case v.CanInt():

@@ -31,7 +31,7 @@ type Gateway interface {
 	AdminURL() string
 }
 
-// gatewayLimit bounds every wait for a gateway; none comes near it.
+// gatewayLimit bounds every wait for a gateway, far above its normal length.
 const gatewayLimit = 20 * time.Second
 
 // RunningGateway is a gateway that runs until its test ends.
@@ -73,7 +73,7 @@ func (r *RunningGateway) WaitForStatus(t *testing.T, path string, status int) {
 	t.Fatalf("%s is not %d", path, status)
 }
 
-// WaitForEnd waits for the node's end and returns what it ended with.
+// WaitForEnd waits for the node's end and returns its error.
 func (r *RunningGateway) WaitForEnd(t *testing.T) error {
 	t.Helper()
 	select {
@@ -189,7 +189,8 @@ func (l *Log) String() string {
 
 var keepalives = regexp.MustCompile(`(\A|\n\n)(?:\n\n)+`)
 
-// WithoutKeepalives returns an event stream without the empty lines that a gateway has put before and between its events.
+// WithoutKeepalives returns an event stream without the empty lines that a gateway has put before
+// and between its events.
 func WithoutKeepalives(stream string) string {
 	if !strings.HasPrefix(stream, "\n\n") && !strings.Contains(stream, "\n\n\n\n") {
 		return stream // the pattern is slow on long streams

@@ -22,14 +22,14 @@ type Network struct {
 	rng     *rand.Rand
 	hosts   map[string]*Host
 	byIP    map[netip.Addr]*Host
-	names   map[string][]string // what Name made
+	names   map[string][]string // added by Network.Name
 	conns   map[*conn]struct{}  // ends that are open
-	group   map[string]int      // of the partition; nil while whole
-	changed chan struct{}       // closed and made anew when faults change
+	group   map[string]int      // each host's side of a partition; nil without one
+	changed chan struct{}       // closed and replaced when faults change
 
 	packets packetFaults
 	streams delay
-	// regionDelay is added to one way between two hosts of different regions.
+	// regionDelay is the extra one-way delay between hosts of different regions.
 	regionDelay time.Duration
 }
 
@@ -70,10 +70,10 @@ type Host struct {
 	region         int // counted from 1; 0 for none
 	ports          map[int]*packetPort
 	listeners      map[int]*listener
-	ephemeral      int // the last port that a dial went out from
+	ephemeral      int // the source port of the last dial
 }
 
-// Host gives the host of that name, made at the first call.
+// Host returns the host with that name, and creates it at the first call.
 func (n *Network) Host(name string) *Host {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -98,7 +98,7 @@ func (h *Host) Name() string { return h.name }
 // IP is the host's address.
 func (h *Host) IP() netip.Addr { return h.ip }
 
-// Name makes name resolve to the hosts, in place of what it resolved to.
+// Name sets the hosts that a DNS name resolves to.
 func (n *Network) Name(name string, hosts ...string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -125,7 +125,7 @@ func (n *Network) LookupNetIP(_ context.Context, _, host string) ([]netip.Addr, 
 	return ips, nil
 }
 
-// find tells which host and port addr means. Lock held.
+// find resolves addr to a host and a port. The caller holds the lock.
 func (n *Network) find(addr string) (*Host, int, error) {
 	host, service, err := net.SplitHostPort(addr)
 	if err != nil {
@@ -146,7 +146,7 @@ func (n *Network) find(addr string) (*Host, int, error) {
 	return nil, 0, &net.DNSError{Err: "no such host", Name: host, IsNotFound: true}
 }
 
-// draw is d's delay with its jitter. Lock held.
+// draw returns d's delay with random jitter. The caller holds the lock.
 func (n *Network) draw(d delay) time.Duration {
 	if d.jitter <= 0 {
 		return d.delay
@@ -162,15 +162,15 @@ func (n *Network) SetPackets(drop, duplicate, reorder float64, wait, jitter time
 	n.packets = packetFaults{drop, duplicate, reorder, delay{wait, jitter}}
 }
 
-// SetStreams sets how long bytes of a stream take one way.
+// SetStreams sets the one-way delay of streams.
 func (n *Network) SetStreams(wait, jitter time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.streams = delay{wait, jitter}
 }
 
-// SetRegions puts each group of hosts into a region. Packets and streams between two regions take wait longer each way.
-// A host that no group names is near to all.
+// SetRegions puts each group of hosts into a region. Packets and streams between two regions take
+// wait longer each way. A host that is in no group has no such delay.
 func (n *Network) SetRegions(wait time.Duration, groups ...[]*Host) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -182,7 +182,7 @@ func (n *Network) SetRegions(wait time.Duration, groups ...[]*Host) {
 	}
 }
 
-// distance is the time that their regions add to one way between two hosts. Lock held.
+// distance returns the one-way delay that two hosts' regions add. The caller holds the lock.
 func (n *Network) distance(a, b *Host) time.Duration {
 	if a.region == 0 || b.region == 0 || a.region == b.region {
 		return 0
@@ -205,7 +205,7 @@ func (n *Network) Partition(groups ...[]string) {
 	n.wakeAll()
 }
 
-// Heal ends a partition; what streams held goes on.
+// Heal ends a partition; stalled streams continue.
 func (n *Network) Heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -213,7 +213,7 @@ func (n *Network) Heal() {
 	n.wakeAll()
 }
 
-// CutStreams resets the connections between two hosts; new ones are welcome.
+// CutStreams resets the connections between two hosts; new ones can be opened.
 func (n *Network) CutStreams(a, b string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -234,7 +234,7 @@ func (n *Network) Close() {
 }
 
 // Pause stops the host's process as SIGSTOP does, as far as the network can show it:
-// nothing leaves, nothing is read, its kernel still accepts.
+// it sends and reads nothing, but its kernel still accepts connections.
 func (h *Host) Pause() {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
@@ -242,8 +242,7 @@ func (h *Host) Pause() {
 	h.net.wakeAll()
 }
 
-// Resume undoes Pause; packets that came meanwhile are read, and what the process
-// would have sent go out.
+// Resume undoes Pause; the host receives and sends the packets that were delayed.
 func (h *Host) Resume() {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
@@ -255,7 +254,7 @@ func (h *Host) Resume() {
 }
 
 // Kill ends the host's process: its connections are reset, its ports closed, and
-// nothing of it leaves any more, until Restart.
+// it sends nothing until Restart.
 func (h *Host) Kill() {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
@@ -282,19 +281,20 @@ func (h *Host) kill() {
 }
 
 // Restart lets a new process open ports and dial. The old one's ports stay closed;
-// end it before, since its dials can't be told from the new one's.
+// stop it first, since the network can't distinguish the dials of the two.
 func (h *Host) Restart() {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
 	h.killed = false
 }
 
-// reach tells whether packets go from a to b. Lock held.
+// reach reports whether packets get from a to b. The caller holds the lock.
 func (n *Network) reach(a, b *Host) bool {
 	return a == b || n.group == nil || n.group[a.name] == n.group[b.name]
 }
 
-// settle gives readers what had arrived before the faults change. Lock held.
+// settle delivers the data that is already due, before the faults change. The caller holds the
+// lock.
 func (n *Network) settle() {
 	now := time.Now()
 	for c := range n.conns {
@@ -302,7 +302,7 @@ func (n *Network) settle() {
 	}
 }
 
-// wakeAll lets everyone who waits look again. Lock held.
+// wakeAll wakes all blocked reads, writes and dials. The caller holds the lock.
 func (n *Network) wakeAll() {
 	close(n.changed)
 	n.changed = make(chan struct{})
@@ -319,7 +319,8 @@ func (h *Host) SetStreamDelay(d time.Duration) {
 	h.streamDelay = d
 }
 
-// NodeNetwork lets a whole gateway run on a simulated host, as the Network of package kvca/cmd/kvca/node.
+// NodeNetwork lets a whole gateway run on a simulated host, as the Network of package
+// kvca/cmd/kvca/node.
 type NodeNetwork struct{ Host *Host }
 
 func portOf(address string) int {

@@ -10,15 +10,15 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-const maxPackets = 1024 // that wait at a port
+const maxPackets = 1024 // unread packets of one port
 
 // packetPort is memberlist's transport on a host.
 type packetPort struct {
 	host    *Host
 	port    int
 	ch      chan *memberlist.Packet
-	held    []*memberlist.Packet // what came while the host was paused
-	unsent  []unsent             // what its process would have sent meanwhile
+	held    []*memberlist.Packet // received while the host was paused
+	unsent  []unsent             // sent while the host was paused
 	streams *listener
 	closed  bool
 }
@@ -31,7 +31,7 @@ type unsent struct {
 var _ memberlist.NodeAwareTransport = (*packetPort)(nil)
 
 // Packet opens memberlist's transport, packets and streams, at a port.
-// It panics where the port is taken or the host was killed: a test's mistake.
+// It panics if the port is taken or the host was killed, which is a mistake in the test.
 func (h *Host) Packet(port int) memberlist.Transport {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
@@ -44,7 +44,7 @@ func (h *Host) Packet(port int) memberlist.Transport {
 	return p
 }
 
-// FinalAdvertiseAddr is what is asked for, else the host's own address.
+// FinalAdvertiseAddr returns the given address, or else the host's own.
 func (p *packetPort) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
 	if ip == "" {
 		return p.host.ip.AsSlice(), p.port, nil
@@ -82,7 +82,7 @@ func (p *packetPort) WriteTo(b []byte, addr string) (time.Time, error) {
 	return now, nil
 }
 
-// emit sends a packet, or loses or doubles it. Lock held.
+// emit sends a packet, or drops or duplicates it. The caller holds the lock.
 func (p *packetPort) emit(addr string, b []byte) {
 	n := p.host.net
 	to, port, err := n.find(addr)
@@ -95,7 +95,7 @@ func (p *packetPort) emit(addr string, b []byte) {
 	}
 }
 
-// send puts one copy on its way. Lock held.
+// send schedules the delivery of one copy. The caller holds the lock.
 func (p *packetPort) send(to *Host, port int, b []byte) {
 	n := p.host.net
 	wait := n.draw(n.packets.delay) + n.distance(p.host, to)
@@ -114,7 +114,7 @@ func (p *packetPort) send(to *Host, port int, b []byte) {
 	})
 }
 
-// deliver ends a packet's way. Lock held.
+// deliver passes a packet to its destination port. The caller holds the lock.
 func (n *Network) deliver(from, to *Host, port int, packet *memberlist.Packet) {
 	p := to.ports[port]
 	if p == nil || !n.reach(from, to) {

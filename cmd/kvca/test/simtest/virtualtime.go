@@ -17,14 +17,12 @@ var (
 	parallel int // GOMAXPROCS to go back to when the last has ended
 )
 
-// Test runs f as synctest.Test does, in a bubble with a clock of its own. Under the
-// race detector the whole process runs on one processor meanwhile: the runtime of
-// Go 1.26 hands one race context to every thread that runs a timer of the bubble (the
-// root's loop, a receive from a timer's channel, a Reset to a time that has come), and
-// two of them at once damage its stack of calls, until the detector crashes with
-// SIGSEGV in StackDepot. One processor never runs two timers at once. Races are found
-// as before, since the detector goes by what happens before what, not by what
-// happens at the same time.
+// Test runs f in virtual time, as synctest.Test does.
+//
+// Under the race detector it sets GOMAXPROCS to 1 meanwhile. Go 1.26 uses one race context for all
+// of a bubble's timers. If two threads run such timers at once, they corrupt that context, and the
+// detector crashes with SIGSEGV in StackDepot. The detector still finds races on one processor,
+// since it checks the happens-before order and not what runs at the same time.
 func Test(t *testing.T, f func(*testing.T)) {
 	t.Helper()
 	if longtest.Raced {
@@ -67,9 +65,9 @@ func Receive[T any](t testing.TB, ch <-chan T) (value T) {
 	return value
 }
 
-// Source is a seeded generator for goroutines that share it in a bubble. A number depends on the seed, the virtual
-// time, and how many were drawn at that time. So one draw more or less changes no number of a later moment, as it
-// would in a plain sequence.
+// Source is a seeded generator for goroutines that share it in a bubble. A number depends on the
+// seed, the virtual time, and how many were drawn at that time. So one draw more or less changes no
+// number of a later moment, as it would in a plain sequence.
 type Source struct {
 	seed uint64
 
@@ -92,8 +90,9 @@ func (s *Source) Uint64() uint64 {
 	return s.pcg.Uint64()
 }
 
-// MomentSource gives one number for each moment of virtual time, however often it is asked. So it does not matter
-// in which order the timers fire that are due together. It suits jitter, and not ids. Its value is the seed.
+// MomentSource gives one number for each moment of virtual time, however often it is asked. So it
+// does not matter in which order the timers fire that are due together. It suits jitter, and not
+// ids. Its value is the seed.
 type MomentSource uint64
 
 // Uint64 implements rand.Source.
