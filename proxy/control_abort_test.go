@@ -45,7 +45,7 @@ func TestAbortEndsTheWaitersThatItNames(t *testing.T) {
 		"SGLang's pause":         {"/pause_generation", `{}`, "yyy"},
 		"a pause in place":       {"/pause_generation", `{"mode":"in_place"}`, "nnn"},
 	} {
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			path, _, _ := strings.Cut(c.target, "?")
 			f.addListing("spare", `{"id":"small"}`, chatAnswer).route(path, status(200))
 			f.add("a", delayed(answerTime, chatAnswer)).route(path, status(200))
@@ -134,7 +134,7 @@ func withBodyID(id, body string) string {
 func TestAbortEndsTheRequestsThatTheEngineLeavesRunning(t *testing.T) {
 	api := streamAPIs["chat"]
 	for body, ends := range map[string]string{`{}`: "yyy", `{"request_ids":["chatcmpl-0","chatcmpl-1"]}`: "yyn"} {
-		atBothDoors(t, body, func(f *rig) {
+		viaHTTPAndPicker(t, body, func(f *rig) {
 			var running atomic.Int64
 			runs := func(_ http.ResponseWriter, r *http.Request) {
 				io.Copy(io.Discard, r.Body)
@@ -216,7 +216,7 @@ func TestAbortFailsWhileAPeerRunsItsRequests(t *testing.T) {
 }
 
 func TestEngineKnowsARequestByTheIDInItsBody(t *testing.T) {
-	atBothDoors(t, "", func(f *rig) {
+	viaHTTPAndPicker(t, "", func(f *rig) {
 		var mu sync.Mutex
 		var headers []string
 		f.add("a", func(w http.ResponseWriter, r *http.Request) {

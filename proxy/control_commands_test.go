@@ -34,7 +34,7 @@ func TestCommandNamesTheEnginesThatOnlyPeersHave(t *testing.T) {
 		"for every model":        {[]control.PeerBackend{ofOther}, false, flush, 502, `"workers_flushed":1`},
 		"a peer's list is late":  {nil, true, flush, 502, "1 of 1 engines. First failure: another node has not listed its engines"},
 	} {
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			f.openOperatorPorts()
 			own := f.add("a", chatAnswer)
 			client := f.http // which reaches only the data plane, if there is one
@@ -86,7 +86,7 @@ func TestTenantLoadsAndUnloadsOnlyItsOwnAdapters(t *testing.T) {
 		"sglang": {"/load_lora_adapter", "/unload_lora_adapter", "/load_lora_adapter_from_tensors"},
 	}
 	for owner, commands := range paths {
-		atBothDoors(t, owner, func(f *rig) {
+		viaHTTPAndPicker(t, owner, func(f *rig) {
 			card := `,{"id":%q,"parent":"m","root":"/adapters/%[1]s","owned_by":"` + owner + `"}`
 			e := f.addListing("a", `{"id":"m"}`+fmt.Sprintf(card, "acme-sql")+fmt.Sprintf(card, "globex-sql"), chatAnswer)
 			for _, c := range []struct {
@@ -321,7 +321,7 @@ func TestAdaptersStayOnTheEngineThatHasLoadedThem(t *testing.T) {
 		{"vllm", `vllm:lora_requests_info{max_lora="2",running_lora_adapters=""} 1`, `"model":"a%d"`},
 		{"sglang", `sglang:lora_pool_slots_total{tp_rank="0"} 2.0`, `"model":"m","lora_path":"a%d"`},
 	} {
-		atBothDoors(t, engine.owner, func(f *rig) {
+		viaHTTPAndPicker(t, engine.owner, func(f *rig) {
 			cards := `{"id":"m"}`
 			for i := range 6 {
 				cards += fmt.Sprintf(`,{"id":"a%d","parent":"m","owned_by":%q}`, i, engine.owner)
@@ -349,7 +349,7 @@ func TestAdaptersStayOnTheEngineThatHasLoadedThem(t *testing.T) {
 
 func TestUnloadedAdapterIsUnknown(t *testing.T) {
 	for owner, name := range map[string]string{"vllm": "sql", "sglang": "m:sql"} {
-		atBothDoors(t, owner, func(f *rig) {
+		viaHTTPAndPicker(t, owner, func(f *rig) {
 			list := func(cards string) http.HandlerFunc { return answersJSON(`{"data":[{"id":"m"}` + cards + `]}`) }
 			cards := fmt.Sprintf(`,{"id":"sql","parent":"m","owned_by":%q},{"id":"second"}`, owner)
 			a, b := f.addListing("a", `{"id":"m"}`+cards, chatAnswer), f.addListing("b", `{"id":"m"}`+cards, chatAnswer)
@@ -373,7 +373,7 @@ func TestAnAdapterGoesToNoPathThatIgnoresIt(t *testing.T) {
 		return fmt.Sprintf(`{"id":"m","owned_by":%[1]q},{"id":%q,"parent":"m","owned_by":%[1]q}`, owner, adapter)
 	}
 	const asModel, asMember = `{"model":"m:sql"}`, `{"model":"m","lora_path":"sql"}`
-	atBothDoors(t, "sglang", func(f *rig) {
+	viaHTTPAndPicker(t, "sglang", func(f *rig) {
 		f.addListing("sglang", cards("sglang", "sql"), chatAnswer)
 		for path, want := range map[string][2]int{
 			chatPath: {200, 200}, "/v1/messages": {200, 400}, "/v1/responses": {400, 400}, "/generate": {400, 200}, "/v1/rerank": {400, 400},
@@ -392,7 +392,7 @@ func TestAnAdapterGoesToNoPathThatIgnoresIt(t *testing.T) {
 			}
 		}
 	})
-	atBothDoors(t, "vllm", func(f *rig) {
+	viaHTTPAndPicker(t, "vllm", func(f *rig) {
 		f.addListing("vllm", cards("vllm", "sql"), chatAnswer)
 		f.want(f.ask(chatPath, asMember), 400, "adapter_ignored")
 		f.want(f.ask(chatPath, `{"model":"sql","lora_path":"sql"}`), 200)

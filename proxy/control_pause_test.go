@@ -95,7 +95,7 @@ func TestWeightUpdateEndsNoStream(t *testing.T) {
 			s.pause(false)
 		},
 	} {
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			f.openOperatorPorts()
 			s := f.addScheduler((*scheduler).asVLLM)
 			update := s.takeCommands()
@@ -187,7 +187,7 @@ func TestKeepAliveCommentsHideNoHang(t *testing.T) {
 		"from the test request": {(*scheduler).asVLLM, "no progress", stepLimit + 10*time.Second},
 		"from --stream-idle":    {nil, "--stream-idle", 11 * time.Minute},
 	} {
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			s := f.addScheduler(c.kind)
 			s.answer(api.sends(api.token, sendsComments))
 			s.stopped.Store(true)
@@ -257,7 +257,7 @@ func TestEngineThatRefusesAsPausedIsAsked(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	for _, reason := range []string{"paused", ""} {
-		atBothDoors(t, "reason "+reason, func(f *rig) {
+		viaHTTPAndPicker(t, "reason "+reason, func(f *rig) {
 			s := f.addScheduler((*scheduler).asVLLM)
 			s.pause(reason != "")
 			s.answer(api.sends(fmt.Sprintf(api.failure, 503, "error", pausedText), nil))

@@ -454,7 +454,7 @@ func TestEnginesFailureUnderAClientsStatusMovesOn(t *testing.T) {
 }
 
 func TestTenantsSaltIsLeftOutOnlyWhereTensorRTRefusesIt(t *testing.T) {
-	atBothDoors(t, "salt", func(f *rig) {
+	viaHTTPAndPicker(t, "salt", func(f *rig) {
 		f.addListing("a", tensorRTCard, func(w http.ResponseWriter, r *http.Request) {
 			body, _ := io.ReadAll(r.Body)
 			if r.URL.Path != chatPath && strings.Contains(string(body), "cache_salt") {
@@ -493,7 +493,7 @@ func (f *rig) findingOf(kind string) (found finding.Finding) {
 
 func TestAProviderGetsOnlyWhatItsAPINeeds(t *testing.T) {
 	const asked = `{"model":"big","input":"hi","top_k":5,"user":"ada","metadata":{"user_id":"ada"},"safety_identifier":"ada","priority":1,"prompt_cache_key":"ada"}`
-	atBothDoors(t, "tenants", func(f *rig) {
+	viaHTTPAndPicker(t, "tenants", func(f *rig) {
 		var in inbox
 		f.addProvider("", func(w http.ResponseWriter, r *http.Request) {
 			for _, name := range []string{"Set-Cookie", "Openai-Organization", "X-Ratelimit-Remaining-Tokens", "Alt-Svc", "Retry-After"} {
@@ -700,7 +700,7 @@ func TestFurtherModelsInABodyMustBeAllowedToo(t *testing.T) {
 	tenants := with(func(c *rigConfig) {
 		c.Tenants = people{"free": {Name: "free"}, "bound": {Name: "bound", Models: []string{"big", "huge"}}}
 	})
-	atBothDoors(t, "tenants", func(f *rig) {
+	viaHTTPAndPicker(t, "tenants", func(f *rig) {
 		f.start("hosted", chatAnswer)
 		f.register(backend.Config{ID: "hosted", Kind: backend.KindProvider, Models: []string{"big", "small"}})
 		for fields, want := range map[string][2]int{
@@ -719,7 +719,7 @@ func TestFurtherModelsInABodyMustBeAllowedToo(t *testing.T) {
 }
 
 func TestLoginTokensReachNoBackend(t *testing.T) {
-	atBothDoors(t, "engine", func(f *rig) {
+	viaHTTPAndPicker(t, "engine", func(f *rig) {
 		var in inbox
 		f.add("e", in.serve)
 		for _, path := range []string{chatPath, "/own"} {
@@ -733,7 +733,7 @@ func TestLoginTokensReachNoBackend(t *testing.T) {
 }
 
 func TestAProviderGetsNoIdentityBesideTheHeadersAndTheBody(t *testing.T) {
-	atBothDoors(t, "tenants", func(f *rig) {
+	viaHTTPAndPicker(t, "tenants", func(f *rig) {
 		var in inbox
 		var target string
 		f.addProvider("", func(w http.ResponseWriter, r *http.Request) {

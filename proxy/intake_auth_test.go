@@ -420,7 +420,7 @@ func chatWith(members string) string { return "{" + members + chat("hi")[1:] }
 func TestEndUserComesFromHeadersOrElseFromTheBody(t *testing.T) {
 	const owner, endUser = "x-litellm-user_api_key_user_id", "x-litellm-user_api_key_end_user_id"
 	var last lastRecord
-	atBothDoors(t, "names", func(f *rig) {
+	viaHTTPAndPicker(t, "names", func(f *rig) {
 		f.add("a", chatAnswer)
 		for _, c := range []struct {
 			want, members string
@@ -459,7 +459,7 @@ func TestOrderOfUsersAndServiceTiers(t *testing.T) {
 		"flex goes after all classes": {[]sent{flex, flex, late, late}, []int{1, 4, 2, 3}},
 		"nothing raises a class":      {[]sent{flood, {"late", `"user":"ann","service_tier":"priority",`}, flood, flood}, []int{1, 4, 2, 3}},
 	} {
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			f.add("a", delayed(time.Second, chatAnswer))
 			var pending []<-chan reply
 			for _, r := range c.requests {

@@ -50,7 +50,7 @@ func TestPollOfAVideoJobSaysThatItIsNotSupported(t *testing.T) {
 }
 
 func TestPathOfTheOperatorReplacesALaterRoute(t *testing.T) {
-	atBothDoors(t, "finish_session", func(f *rig) {
+	viaHTTPAndPicker(t, "finish_session", func(f *rig) {
 		f.add("a", chatAnswer).route("/finish_session", answers(200, "text/plain", "the engine's own"))
 		f.want(f.ask("/finish_session?session_id=s", "{}"), 200, "the engine's own")
 		if !f.proxy.AnswersHealth("/readyz") {

@@ -403,9 +403,9 @@ func TestWriteIdleCutsNoClientThatWaitsForTheEngine(t *testing.T) {
 	} {
 		for _, version := range []int{1, 2} {
 			inVirtualFleet(t, fmt.Sprint(name, " in HTTP ", version), func(f *rig) {
-				f.serveDoor(version, f.proxy)
+				f.serveVersion(version, f.proxy)
 				f.add("a", c.answer)
-				if r := f.request(http.MethodPost, "http://door"+chatPath, chat("hello")); !r.has(200, c.want) || r.err != nil {
+				if r := f.request(http.MethodPost, "http://front"+chatPath, chat("hello")); !r.has(200, c.want) || r.err != nil {
 					f.Errorf("got %v, want all of the answer", r)
 				}
 			}, with(func(c *rigConfig) { c.WriteIdle = writeIdle }))
@@ -413,12 +413,12 @@ func TestWriteIdleCutsNoClientThatWaitsForTheEngine(t *testing.T) {
 	}
 }
 
-// serveDoor serves a handler at http://door, and makes the fleet's client use that HTTP version.
-func (f *rig) serveDoor(version int, h http.Handler) {
+// serveVersion serves a handler at http://front, and makes the fleet's client use that HTTP version.
+func (f *rig) serveVersion(version int, h http.Handler) {
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(version == 1)
 	protocols.SetUnencryptedHTTP2(version == 2)
-	f.serve(f.listen("door"), &http.Server{Handler: h, Protocols: protocols})
+	f.serve(f.listen("front"), &http.Server{Handler: h, Protocols: protocols})
 	f.http.Transport.(*http.Transport).Protocols = protocols
 }
 
@@ -440,9 +440,9 @@ func TestStreamSetsNoWriteDeadlineForEachToken(t *testing.T) {
 	for _, version := range []int{1, 2} {
 		inVirtualFleet(t, fmt.Sprint("HTTP ", version), func(f *rig) {
 			var calls atomic.Int64
-			f.serveDoor(version, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { f.proxy.ServeHTTP(deadlineCounter{w, &calls}, r) }))
+			f.serveVersion(version, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { f.proxy.ServeHTTP(deadlineCounter{w, &calls}, r) }))
 			f.add("a", stream.sends(stream.opening+strings.Repeat(stream.token, 100)+stream.ending, nil))
-			f.want(f.request(http.MethodPost, "http://door"+chatPath, streamed(chat("hello"))), 200, "[DONE]")
+			f.want(f.request(http.MethodPost, "http://front"+chatPath, streamed(chat("hello"))), 200, "[DONE]")
 			if n := calls.Load(); n > 5 {
 				f.Errorf("100 tokens set %d write deadlines, want at most 5", n)
 			}

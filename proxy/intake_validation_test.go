@@ -245,7 +245,7 @@ func TestAModelWhoseBackendsAreDownStaysKnown(t *testing.T) {
 
 func TestRequestWithoutAModelGetsTheOnlyOne(t *testing.T) {
 	for _, owner := range []string{"vllm", "llamacpp", "sglang"} {
-		atBothDoors(t, owner, func(f *rig) {
+		viaHTTPAndPicker(t, owner, func(f *rig) {
 			f.addListing("a", `{"id":"m","owned_by":"`+owner+`"}`, echoBody)
 			for _, path := range []string{chatPath, "/v1/completions", "/v1/embeddings", "/v1/rerank"} {
 				for _, body := range []string{`{}`, `{"model":null}`, `{"model": "" }`} {
@@ -405,7 +405,7 @@ func TestEveryCopyOfABodyNeedsRoomInTheBudget(t *testing.T) {
 		"a form's alias":    {"/v1/audio/transcriptions", "multipart/form-data; boundary=b", form},
 		"filtered, no JSON": {"/run", "text/plain", padding},
 	} {
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			f.add("a", delayed(time.Minute, chatAnswer))
 			held := f.begin(c.path, c.body, "Content-Type", c.kind)
 			time.Sleep(time.Second)

@@ -229,12 +229,12 @@ func TestExposedPickerNamesNoBackendWithAKey(t *testing.T) {
 }
 
 // An engine that refuses at once always looks idle.
-func TestEngineThatRefusesDrawsFewRequestsAtBothDoors(t *testing.T) {
+func TestEngineThatRefusesDrawsFewRequestsViaHTTPAndPicker(t *testing.T) {
 	longtest.SkipIfShort(t)
 	checkRefusingEngineDrawsFew(t, map[string]streamAPI{"chat": streamAPIs["chat"]})
 }
 
-func TestStudyEngineThatRefusesDrawsFewRequestsAtBothDoors(t *testing.T) {
+func TestStudyEngineThatRefusesDrawsFewRequestsViaHTTPAndPicker(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	checkRefusingEngineDrawsFew(t, streamAPIs)
 }
@@ -248,7 +248,7 @@ func checkRefusingEngineDrawsFew(t *testing.T, apis map[string]streamAPI) {
 			"full, unstreamed":        answers(503, "application/json", `{"error":"`+full+`"}`),
 			"too long, unstreamed":    answers(400, "application/json", `{"error":"`+tooLong+`"}`),
 		} {
-			atBothDoors(t, name+"/"+kind, func(f *rig) {
+			viaHTTPAndPicker(t, name+"/"+kind, func(f *rig) {
 				refusing := f.addListing("refusing", `{"id":"m","max_model_len":100}`, refusal)
 				for _, id := range []string{"a", "b", "c"} {
 					f.addListing(id, `{"id":"m","max_model_len":9000}`, delayed(time.Second, api.sends(api.whole(), nil)))
@@ -262,7 +262,7 @@ func checkRefusingEngineDrawsFew(t *testing.T, apis map[string]streamAPI) {
 	}
 }
 
-func TestTimeoutsEndAWaitAndOpenTheBreakerAtBothDoors(t *testing.T) {
+func TestTimeoutsEndAWaitAndOpenTheBreakerViaHTTPAndPicker(t *testing.T) {
 	longtest.SkipIfShort(t)
 	limits := func(c *rigConfig, _ *router.Config, p *backend.PoolConfig) {
 		c.FirstOutputTimeout, p.HeaderTimeout = 7*time.Second, 5*time.Second
@@ -279,7 +279,7 @@ func TestTimeoutsEndAWaitAndOpenTheBreakerAtBothDoors(t *testing.T) {
 					<-r.Context().Done()
 				}
 			}
-			atBothDoors(t, name+"/"+word, func(f *rig) {
+			viaHTTPAndPicker(t, name+"/"+word, func(f *rig) {
 				e := f.add("a", api.sends(api.opening+api.token, delayed(time.Minute, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, api.ending) })))
 				f.want(f.ask(api.path, api.body("a pause behind the first output")), 200, api.ending)
 				e.answer(stalls)
@@ -692,7 +692,7 @@ var doorScenarios = []struct {
 	}},
 }
 
-func TestBothDoorsServeAlike(t *testing.T) {
+func TestHTTPAndPickerServeAlike(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, s := range doorScenarios {
 		inVirtualFleet(t, "http/"+s.name, s.run, s.options...)

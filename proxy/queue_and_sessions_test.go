@@ -27,7 +27,7 @@ import (
 const answerTime = 1001 * time.Millisecond
 
 func TestQueueLeavesUnknownPathsAlone(t *testing.T) {
-	atBothDoors(t, "favicon", func(f *rig) {
+	viaHTTPAndPicker(t, "favicon", func(f *rig) {
 		f.add("a", chatAnswer)
 		f.want(f.request(http.MethodGet, "http://gateway/favicon.ico", ""), 404, "unknown_path")
 		f.want(f.ask(chatPath, chat("hi")), 200, "fine")
@@ -154,7 +154,7 @@ func TestWaitForTheCachedPrompt(t *testing.T) {
 		busyFor time.Duration
 		want    string
 	}{"its engine is soon free": {2 * time.Second, "home"}, "its engine stays full": {40 * time.Second, "other"}} {
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			f.add("home", delayed(c.busyFor, chatAnswer))
 			other := f.add("other", chatAnswer)
 			f.must(f.pool.Drain("other"))
@@ -406,7 +406,7 @@ type fullCache struct {
 }
 
 func inFullCache(t *testing.T, name string, bodyBudget int64, test func(*fullCache)) {
-	atBothDoors(t, name, func(f *rig) {
+	viaHTTPAndPicker(t, name, func(f *rig) {
 		c := &fullCache{rig: f, end: make(chan struct{})}
 		c.engine = f.start("a", func(w http.ResponseWriter, r *http.Request) {
 			if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), "takes long") {
@@ -599,7 +599,7 @@ func TestAdviceOnAnOverloadNamesItsCause(t *testing.T) {
 }
 
 func TestFinishSessionNeedsAName(t *testing.T) {
-	atBothDoors(t, "", func(f *rig) {
+	viaHTTPAndPicker(t, "", func(f *rig) {
 		f.want(f.ask("/finish_session", ""), 400, "missing_session_id")
 		f.want(f.ask("/finish_session?session_id=unknown", ""), 200, `"freed": false`)
 	})
@@ -634,7 +634,7 @@ func TestStudyAutoHoldsNoTurnOfThePicker(t *testing.T) {
 		c.SessionWait = router.AutoSessionWait
 		c.SessionQueue = NewSessionQueue(1 << 30)
 	})
-	atBothDoors(t, "", func(f *rig) {
+	viaHTTPAndPicker(t, "", func(f *rig) {
 		small := engine.Profile70B
 		small.KVTokens = 64_000
 		(&diagnosed{rig: f}).addSimulated(backend.Config{ID: "a"}, engine.ServerConfig{Profile: small}, nil)

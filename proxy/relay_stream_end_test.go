@@ -116,7 +116,7 @@ func (f *rig) wantCounts(errors int64, lines ...string) {
 func TestStreamThatAStoppingEngineAbortsEndsWithAnError(t *testing.T) {
 	for name, a := range abortedStreams {
 		var last lastRecord
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			f.addStopping(a)
 			r := f.ask(a.path, a.request)
 			event, _ := strings.CutPrefix(r.text, a.begun)
@@ -142,7 +142,7 @@ func TestAnswerThatAStoppingEngineAbortsUnsentMovesOn(t *testing.T) {
 			}
 			f.wantCounts(1, `kvca_attempts_total{end="broken"} 1`)
 		})
-		atBothDoors(t, name+", no other engine", func(f *rig) {
+		viaHTTPAndPicker(t, name+", no other engine", func(f *rig) {
 			f.addStopping(a)
 			r := f.ask(a.path, a.request)
 			if strings.HasSuffix(r.text, a.end) || r.err == nil && !strings.Contains(r.text, "shutting down") {
@@ -181,7 +181,7 @@ func TestAbortThatWasSentPastTheGatewayPassesUnchanged(t *testing.T) {
 	for _, all := range []map[string]abortedAnswer{abortedStreams, abortedUnsent} {
 		for name, a := range all {
 			var last lastRecord
-			atBothDoors(t, name, func(f *rig) {
+			viaHTTPAndPicker(t, name, func(f *rig) {
 				f.add("a", a.serve(func() {}))
 				done := f.begin(a.path, a.request)
 				b := f.add("b", chatAnswer)
@@ -282,7 +282,7 @@ func TestRegularEndIsNotDelayed(t *testing.T) {
 		"quoted abort":  {chatPath, chat("hi"), plainJSON, `{"choices":[{"message":{"content":"\"finish_reason\":\"abort\""},"logprobs":{"token":"abort"},`, `"finish_reason":"stop"}]}`},
 		"whole message": {"/v1/messages", chat("hi"), plainJSON, `{"type":"message","stop_reason": `, `"end_turn"}`},
 	} {
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			f.addStopping(a)
 			if r := f.ask(a.path, a.request); r.text != a.begun+a.end || r.took > 1100*time.Millisecond {
 				f.Error(r)
@@ -294,7 +294,7 @@ func TestRegularEndIsNotDelayed(t *testing.T) {
 
 func TestEnginesErrorBehindOutputBecomesTheGatewaysUnlessTheRequestCausedIt(t *testing.T) {
 	for name, api := range streamAPIs {
-		atBothDoors(t, name+", internal", func(f *rig) {
+		viaHTTPAndPicker(t, name+", internal", func(f *rig) {
 			f.add("a", api.sends(api.opening+api.token+fmt.Sprintf(api.failure, 500, "internal_error", "The core has failed."), nil))
 			r := f.ask(api.path, api.body("hi"))
 			if !r.has(200, api.token, "stream_broken", "The core has failed.") || strings.Count(r.text, "core") != 1 || strings.Contains(r.text, "[DONE]") {
@@ -303,7 +303,7 @@ func TestEnginesErrorBehindOutputBecomesTheGatewaysUnlessTheRequestCausedIt(t *t
 			f.wantCounts(1, "kvca_broken_responses_total 1", "kvca_engine_error_events_total 1")
 		})
 		var last lastRecord
-		atBothDoors(t, name+", the request's", func(f *rig) {
+		viaHTTPAndPicker(t, name+", the request's", func(f *rig) {
 			stream := api.opening + api.token + fmt.Sprintf(api.failure, 400, "invalid_request_error", "Unsupported grammar")
 			f.add("a", api.sends(stream, nil))
 			if r := f.ask(api.path, api.body("hi")); r.text != stream || r.err != nil || last.Load().End != observe.EndRefused {
@@ -432,7 +432,7 @@ func pausesBetween(first string, pause time.Duration, rest string) http.HandlerF
 func TestEmptyAnswerIsWholeUnlessItMayBeAnAbort(t *testing.T) {
 	api := streamAPIs["responses"]
 	for owner, tokens := range map[string]string{"llamacpp": "0", "library": "0", "vllm": "500"} {
-		atBothDoors(t, owner, func(f *rig) {
+		viaHTTPAndPicker(t, owner, func(f *rig) {
 			stream := api.opening + "event: response.completed\n" + `data: {"response":{"usage":{"input_tokens":9,"output_tokens":` + tokens + "}}}\n\n"
 			f.addListing("a", cardOwnedBy(owner), api.sends(stream, nil))
 			if r := f.ask(api.path, api.body("hi")); r.text != stream || r.took > 100*time.Millisecond {
@@ -468,7 +468,7 @@ func TestInterruptedChatOfSGLangIsNotWhole(t *testing.T) {
 		f.want(<-done, 200, "fine")
 		f.wantCounts(0, `kvca_attempts_total{end="refused"} 1`)
 	})
-	atBothDoors(t, "failure", func(f *rig) {
+	viaHTTPAndPicker(t, "failure", func(f *rig) {
 		f.addListing("a", card, pausesBetween(roleChunk+chunk, time.Second, end))
 		f.want(f.ask(chatPath, api.body("hi")), 200, chunk, "stream_broken")
 	})
@@ -487,7 +487,7 @@ func TestInterruptedChatOfSGLangIsNotWhole(t *testing.T) {
 
 func TestRoleEndsPrefillWhereItComesWithTheFirstToken(t *testing.T) {
 	for owner, want := range map[string]float64{"sglang": 10_000, "vllm": 10_000, "vllm-frontend-rs": 2500} {
-		atBothDoors(t, owner, func(f *rig) {
+		viaHTTPAndPicker(t, owner, func(f *rig) {
 			f.addListing("a", cardOwnedBy(owner), delayed(time.Second, pausesBetween(roleChunk, 3*time.Second, chatEnd("tool_calls"))))
 			f.want(f.ask(chatPath, streamAPIs["chat"].body(long(1, 40_000))), 200)
 			synctest.Wait()

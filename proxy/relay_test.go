@@ -604,7 +604,7 @@ func (panickingPurse) Settle(string, int64) { panic("boom") }
 
 func TestPanicInOneReleaseSkipsNoOther(t *testing.T) {
 	p := panickingPurse{newPurse()}
-	atBothDoors(t, "the call's first", func(f *rig) {
+	viaHTTPAndPicker(t, "the call's first", func(f *rig) {
 		f.add("a", chatAnswer)
 		for range 2 {
 			f.want(f.ask(chatPath, chat("hi"), "Authorization", "a"), 200, "fine")
@@ -637,7 +637,7 @@ type panickingObserver struct{}
 func (panickingObserver) Ended(*observe.Record) { panic("boom") }
 
 func TestPanicOfAnObserverEndsNoNode(t *testing.T) {
-	atBothDoors(t, "after the answer", func(f *rig) {
+	viaHTTPAndPicker(t, "after the answer", func(f *rig) {
 		f.add("a", chatAnswer)
 		f.want(f.ask(chatPath, chat("hi")), 200, "fine")
 		f.wantPanics(1)
@@ -673,7 +673,7 @@ func TestTenantPaysOnlyForWorkOfAnEngine(t *testing.T) {
 		"client leaves":       {staysSilent, true},
 	} {
 		p := newPurse()
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			clear(p.tokens)
 			f.add("a", c.answer)
 			f.http.Timeout = 5 * time.Second
@@ -738,7 +738,7 @@ func (f *rig) wantBilledOnce(r *observe.Record) {
 func TestStreamUnderAnyContentTypeArrivesAsItIsSentAndIsBilledOnce(t *testing.T) {
 	for _, kind := range []string{"text/plain", "application/json", ""} {
 		var last lastRecord
-		atBothDoors(t, "type "+kind, func(f *rig) {
+		viaHTTPAndPicker(t, "type "+kind, func(f *rig) {
 			mislabelled := streamAPIs["chat"]
 			mislabelled.contentType = kind
 			f.add("a", mislabelled.sends("id: 1\n"+chunk, delayed(10*time.Second, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, lastOnes) })))
@@ -796,7 +796,7 @@ func TestCompressedResponseIsDecodedAndBilled(t *testing.T) {
 	const body = `{"choices":[{"text":"x"}],"usage":{"prompt_tokens":700,"completion_tokens":2,"prompt_tokens_details":{"cached_tokens":512}}}`
 	for _, coding := range []string{"gzip", "x-gzip", "deflate", "raw deflate"} {
 		var last lastRecord
-		atBothDoors(t, coding, func(f *rig) {
+		viaHTTPAndPicker(t, coding, func(f *rig) {
 			e := f.add("a", compresses(coding, "application/json", body))
 			if r := f.ask(chatPath, chat("hi"), "Accept-Encoding", "br"); r.text != body || r.header["Content-Encoding"] != nil {
 				f.Error(r)

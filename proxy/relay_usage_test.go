@@ -57,7 +57,7 @@ func TestGatewayAsksKnownEnginesForUsageAndHidesIt(t *testing.T) {
 		"switched off":      {owner: "vllm", off: true},
 	} {
 		var last lastRecord
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			var got atomic.Value
 			f.addListing("a", cardOwnedBy(c.owner), countsIfAsked(&got))
 			r := f.ask(chatPath, body(c.sent))
@@ -250,7 +250,7 @@ func TestTheBillHasAllTokensThatTheBackendReports(t *testing.T) {
 			`data: {"type":"message_delta","usage":{"output_tokens":7,` + iterations + "}}\n\n" + `data: {"type":"message_stop"}` + "\n\n", 9540, 500, 307},
 	} {
 		var last lastRecord
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			f.add("e", answers(200, c.kind, c.body))
 			f.want(f.ask(c.path, withMembers(chat("hi"), fmt.Sprintf(`"stream":%t`, c.kind == eventStream))), 200)
 			if r := last.Load(); r.PromptTokens != c.prompt || r.CachedTokens != c.cached || r.OutputTokens != c.output || r.OutputEstimated {
@@ -353,7 +353,7 @@ func TestAProvidersModelsDifferInWhetherTheyTakeStreamOptions(t *testing.T) {
 }
 
 func TestAResponseInAnUnreadableCodingIsInvalid(t *testing.T) {
-	atBothDoors(t, "zstd", func(f *rig) {
+	viaHTTPAndPicker(t, "zstd", func(f *rig) {
 		f.add("e", func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Encoding", "zstd")
 			answersJSON("\x28\xb5\x2f\xfd packed")(w, r)
@@ -406,7 +406,7 @@ func TestAProvidersResponseKeepsItsOwnerAfterARestart(t *testing.T) {
 			f.addProvider(backend.KindProvider, keepsResponse(id))
 			signed = strings.Trim(member(f.ask("/v1/responses", `{"model":"big"}`, "Authorization", "a").text, "id"), `"`)
 		}, withSomeTenants(nil))
-		atBothDoors(t, "after", func(f *rig) {
+		viaHTTPAndPicker(t, "after", func(f *rig) {
 			f.add("own", status(500))
 			f.addProvider(backend.KindProvider, keepsResponse(id))
 			goOn := func(tenant, id string) reply {

@@ -382,7 +382,7 @@ func TestBackgroundResponseIsLoadUntilAnAnswerShowsItsEnd(t *testing.T) {
 		"streamed":       {"GET", "?stream=true", api.sends(api.whole(), nil), 0},
 		"partly resumed": {"GET", "?stream=true", api.sends(api.token, nil), 1},
 	} {
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			e := f.add("a", responseIn("queued"))
 			f.want(f.ask("/v1/responses", backgroundRequest), 200, "queued")
 			f.wantReserved("queued", 1)
@@ -397,7 +397,7 @@ func TestBackgroundResponseIsLoadUntilAnAnswerShowsItsEnd(t *testing.T) {
 func TestBackgroundResponseThatEndsWithItsRequestIsNotHeld(t *testing.T) {
 	api := streamAPIs["responses"]
 	for name, answer := range map[string]http.HandlerFunc{"body": responseIn("completed"), "stream": api.sends(api.whole(), nil)} {
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			f.add("a", answer)
 			f.want(f.ask("/v1/responses", backgroundRequest), 200)
 			f.wantReserved("ended", 0)
@@ -409,7 +409,7 @@ func TestBackgroundStreamIsLoadWhileItsClientStaysAndAfterItLeaves(t *testing.T)
 	longtest.SkipIfShort(t)
 	api := streamAPIs["responses"]
 	for stay, left := range map[time.Duration]int{time.Second: 1, 5 * time.Minute: 0} {
-		atBothDoors(t, stay.String(), func(f *rig) {
+		viaHTTPAndPicker(t, stay.String(), func(f *rig) {
 			f.add("a", api.sends(api.opening, staysSilent))
 			f.http.Timeout = stay
 			done := f.begin("/v1/responses", `{"model":"m","background":true,"stream":true,"input":"`+long(1, 40_000)+`"}`)

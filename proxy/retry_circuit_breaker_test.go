@@ -281,7 +281,7 @@ func (f *rig) foundRefusing() bool {
 func TestStudyBackendThatFailsAtOnceGetsFewerRequests(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	for _, code := range []int{307, 400, 403, 409, 422, 500, 501} {
-		atBothDoors(t, fmt.Sprint(code), func(f *rig) {
+		viaHTTPAndPicker(t, fmt.Sprint(code), func(f *rig) {
 			bad := f.add("bad", delayed(time.Second, chatAnswer))
 			f.add("good", delayed(time.Second, chatAnswer))
 			f.beginMany(4, "m") // so that both serve when one of them turns bad
@@ -381,7 +381,7 @@ func (f *rig) addRanked(owner string) (ranked *atomic.Int64) {
 }
 
 func TestRustFrontendGetsTheRanksOfItsGroup(t *testing.T) {
-	atBothDoors(t, "", func(f *rig) {
+	viaHTTPAndPicker(t, "", func(f *rig) {
 		ranked := f.addRanked("vllm-frontend-rs")
 		if failed := f.floodChats(10); failed > 0 || ranked.Load() != 10 {
 			f.Errorf("%d of 10 requests failed, and %d named a rank", failed, ranked.Load())
@@ -390,7 +390,7 @@ func TestRustFrontendGetsTheRanksOfItsGroup(t *testing.T) {
 }
 
 func TestRankIsTheFirstSuspectOfARefusal(t *testing.T) {
-	atBothDoors(t, "", func(f *rig) {
+	viaHTTPAndPicker(t, "", func(f *rig) {
 		f.addRanked("vllm")
 		if failed, most := f.floodChats(30), map[bool]int{true: 2}[f.isPicker()]; failed > most || f.retries() > 11 {
 			f.Errorf("%d of 30 requests failed, after %v retries; the log is\n%s", failed, f.retries(), f.log)
@@ -520,7 +520,7 @@ func TestAvoidedBackendIsShownWithItsReason(t *testing.T) {
 		"missing_path":    http.NotFound,
 		"short_context":   answers(400, "application/json", `{"error":{"message":"This model's maximum context length is 100 tokens."}}`),
 	} {
-		atBothDoors(t, reason, func(f *rig) {
+		viaHTTPAndPicker(t, reason, func(f *rig) {
 			e := f.addListing("a", `{"id":"m","max_model_len":100}`, chatAnswer)
 			turn := func(i int) string { return chat(long(0, 4000), "fine", long(i, 20)) }
 			f.want(f.ask(chatPath, turn(0), "Authorization", "monitor"), 200)

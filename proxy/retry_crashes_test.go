@@ -47,7 +47,7 @@ func (f *rig) callAsSDK(body string) (r reply) {
 func TestOneSDKCallCrashesThreeEnginesAtMost(t *testing.T) {
 	for name, failure := range map[string]http.HandlerFunc{"500": status(500), "broken connection": aborts} {
 		for _, attempts := range []int{1, 3} {
-			atBothDoors(t, name+", attempts "+strconv.Itoa(attempts), func(f *rig) {
+			viaHTTPAndPicker(t, name+", attempts "+strconv.Itoa(attempts), func(f *rig) {
 				exited := f.addFragile(failure)
 				if r := f.callAsSDK(chat("fatal")); exited.Load() != 3 || r.header.Get("X-Should-Retry") != "false" || r.status < 500 || strings.Contains(r.text, "Try again") {
 					f.Errorf("%d engines exited, want 3; the client got %v", exited.Load(), r)
@@ -58,7 +58,7 @@ func TestOneSDKCallCrashesThreeEnginesAtMost(t *testing.T) {
 }
 
 func TestSDKMayRetryAfterFailuresOfOneEngine(t *testing.T) {
-	atBothDoors(t, "500", func(f *rig) {
+	viaHTTPAndPicker(t, "500", func(f *rig) {
 		e := f.add("a", status(500))
 		if r := f.callAsSDK(chat("hi")); e.served.Load() != 3 || r.header.Get("X-Should-Retry") != "" {
 			f.Errorf("%d tries, want 3; the last had the header %v", e.served.Load(), r.header)
@@ -88,7 +88,7 @@ func TestCrashingRequestIsNamedWithItsTenant(t *testing.T) {
 }
 
 func TestRequestThatCrashedEnginesIsRefusedForAStatedTime(t *testing.T) {
-	atBothDoors(t, "500", func(f *rig) {
+	viaHTTPAndPicker(t, "500", func(f *rig) {
 		exited := f.addFragile(status(500))
 		for i, refusal := range []time.Duration{time.Minute, 10 * time.Minute} {
 			var r reply
@@ -154,7 +154,7 @@ func TestOneEngineCountsOnceForEachCrash(t *testing.T) {
 }
 
 func TestOrdinary500RefusesNothing(t *testing.T) {
-	atBothDoors(t, "500", func(f *rig) {
+	viaHTTPAndPicker(t, "500", func(f *rig) {
 		f.add("a", status(500))
 		f.add("b", status(500))
 		f.add("c", status(500))
@@ -165,7 +165,7 @@ func TestOrdinary500RefusesNothing(t *testing.T) {
 }
 
 func TestFlushAfterAFailureIsNoCrashAndNoRestart(t *testing.T) {
-	atBothDoors(t, "500", func(f *rig) {
+	viaHTTPAndPicker(t, "500", func(f *rig) {
 		ids := []string{"a", "b", "c"}
 		for _, id := range ids {
 			f.add(id, status(500))
@@ -207,7 +207,7 @@ func TestPeerRefusesRequestThatCrashedEngines(t *testing.T) {
 }
 
 func TestEnginesThatWereDownBeforeRefuseNothing(t *testing.T) {
-	atBothDoors(t, "500", func(f *rig) {
+	viaHTTPAndPicker(t, "500", func(f *rig) {
 		for _, id := range []string{"a", "b", "d"} {
 			f.add(id, status(500)).route("/health", status(500))
 		}
@@ -369,7 +369,7 @@ func TestOneSDKCallCrashesThreeEnginesBehindProxies(t *testing.T) {
 		"nginx": {status(502), status(502)},
 		"Envoy": {envoyReset("connection termination"), envoyReset("connection failure")},
 	} {
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			var exited atomic.Int64
 			for i := range 8 {
 				e := f.add("e"+strconv.Itoa(i), chatAnswer)

@@ -196,7 +196,7 @@ func TestHungSchedulerIsAvoidedUntilItWorks(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	for engine, kind := range testableEngines {
-		atBothDoors(t, engine, func(f *rig) {
+		viaHTTPAndPicker(t, engine, func(f *rig) {
 			s := f.addScheduler(kind)
 			s.answer(api.sends(api.token, staysSilent))
 			begun := f.begin(api.path, api.body(long(1, 4000)))
@@ -231,7 +231,7 @@ func TestClientsThatGiveUpReachAnotherEngine(t *testing.T) {
 	api := streamAPIs["chat"]
 	for engine, kind := range map[string]func(*scheduler){"vllm": (*scheduler).asVLLM, "sglang": (*scheduler).asSGLang, "no metrics": nil} {
 		for _, streamed := range []bool{true, false} {
-			atBothDoors(t, fmt.Sprintf("%s/streamed %t", engine, streamed), func(f *rig) {
+			viaHTTPAndPicker(t, fmt.Sprintf("%s/streamed %t", engine, streamed), func(f *rig) {
 				s := f.addScheduler(kind)
 				f.want(f.ask(chatPath, chat(long(1, 40000))), 200)
 				f.add("b", chatAnswer)
@@ -318,7 +318,7 @@ func TestStudyLongWorkIsNoStall(t *testing.T) {
 			waits(s)
 		}, false},
 	} {
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			s := f.addScheduler(c.kind)
 			s.answer(func(w http.ResponseWriter, r *http.Request) {
 				c.works(s)
@@ -337,7 +337,7 @@ func TestStudyLongWorkIsNoStall(t *testing.T) {
 func TestStreamThatFlowsIsProgress(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
-	atBothDoors(t, "sglang", func(f *rig) {
+	viaHTTPAndPicker(t, "sglang", func(f *rig) {
 		s := f.addScheduler((*scheduler).asSGLang)
 		s.answer(func(w http.ResponseWriter, r *http.Request) {
 			for range 30 {
@@ -397,7 +397,7 @@ func TestPausedEngineKeepsItsRequests(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	for engine, reason := range map[string]string{"vllm": "paused", "sglang": "not_ready"} {
-		atBothDoors(t, engine, func(f *rig) {
+		viaHTTPAndPicker(t, engine, func(f *rig) {
 			s := f.addScheduler(testableEngines[engine])
 			s.answer(api.sends(api.token, delayed(time.Second, s.scheduled(api.sends(api.ending, nil)))))
 			begun := f.begin(api.path, api.body("begun"))
@@ -482,7 +482,7 @@ func TestEngineReturnsFromAnOutageWithoutItsStall(t *testing.T) {
 
 func TestNodeFollowsAPeerThatHasFoundAStall(t *testing.T) {
 	for engine, kind := range testableEngines {
-		atBothDoors(t, engine, func(f *rig) {
+		viaHTTPAndPicker(t, engine, func(f *rig) {
 			s := f.addScheduler(kind)
 			s.stopped.Store(true)
 			waiting := f.begin(chatPath, chat("waits"))
@@ -546,7 +546,7 @@ func TestHungSchedulerLeavesTheOtherEngineItsSlots(t *testing.T) {
 	longtest.SkipIfShort(t)
 	const share = 2
 	for engine, kind := range map[string]func(*scheduler){"vllm": (*scheduler).asVLLM, "sglang": (*scheduler).asSGLang, "no metrics": nil} {
-		atBothDoors(t, engine, func(f *rig) {
+		viaHTTPAndPicker(t, engine, func(f *rig) {
 			s := f.addScheduler(kind)
 			for i := range 4 * share {
 				f.want(f.ask(chatPath, chat(long(i, 40000))), 200)

@@ -290,7 +290,7 @@ func TestUnusualAnswersPass(t *testing.T) {
 		"a list of scores":       {"/v1/rerank", "application/json", `[{"score":1,"document":{"error":"x"}}]`},
 		"speech":                 {"/v1/audio/speech", "audio/mpeg", "ID3"},
 	} {
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			f.add("a", answers(200, c.kind, c.body))
 			if r := f.ask(c.path, chat("hi")); r.status != 200 || r.err != nil || r.text != c.body {
 				f.Error(r)
@@ -332,7 +332,7 @@ func TestAnswerFromAnotherModelIsNotDelivered(t *testing.T) {
 			})
 		}
 	}
-	atBothDoors(t, "no other backend", func(f *rig) {
+	viaHTTPAndPicker(t, "no other backend", func(f *rig) {
 		f.addListing("wrong", both, answersAs("writer"))
 		for _, body := range []string{chat("hi"), streamAPIs["chat"].body("hi")} {
 			if r := f.ask(chatPath, body); strings.Contains(r.text, "by writer") || r.err == nil && !strings.Contains(r.text, "another model") {
@@ -620,7 +620,7 @@ func TestRefusalForLengthBehindACommentGivesWayToTheLongerEnginesFailure(t *test
 }
 
 func TestDisguisedFailureGetsItsTrueStatus(t *testing.T) {
-	atBothDoors(t, "SGLang", func(f *rig) {
+	viaHTTPAndPicker(t, "SGLang", func(f *rig) {
 		f.addListing("a", `{"id":"m","owned_by":"sglang"}`, recordedAnswers(t, "full_queue.json")["resp whole"].serve)
 		f.want(f.ask(sglangRequest("resp whole", 1)), 503)
 	})

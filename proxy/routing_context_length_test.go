@@ -134,7 +134,7 @@ const ollamaChatPath = "/api/chat"
 
 func TestPromptsAvoidAServerThatWouldCutThem(t *testing.T) {
 	for _, path := range []string{chatPath, ollamaChatPath} {
-		atBothDoors(t, path, func(f *rig) {
+		viaHTTPAndPicker(t, path, func(f *rig) {
 			short := f.addCuttingServer("short", 4096, 4096)
 			f.addCuttingServer("long", 32768, 32768)
 			for i := range 30 {
@@ -362,7 +362,7 @@ func (s *cuttingServer) wantAnswers(f *rig, want int) {
 const asStream = `"stream":true`
 
 func TestPromptThatEveryServerWouldCutGets400(t *testing.T) {
-	atBothDoors(t, "loaded", func(f *rig) {
+	viaHTTPAndPicker(t, "loaded", func(f *rig) {
 		s := f.addConfirmedServer("a", 4096)
 		text := long(1, 40_000)
 		for path, body := range map[string]string{
@@ -413,7 +413,7 @@ func TestLongBodyWithAShortPromptIsServed(t *testing.T) {
 
 func TestCuttingServerIsNoLastResort(t *testing.T) {
 	document := chat(aboutDocument(1, 10_000)...)
-	atBothDoors(t, "the longer server is drained", func(f *rig) {
+	viaHTTPAndPicker(t, "the longer server is drained", func(f *rig) {
 		short := f.addConfirmedServer("short", 4096)
 		f.addCuttingServer("long", 32768, 32768)
 		f.must(f.pool.Drain("long"))
@@ -500,7 +500,7 @@ func chinese(length int) string {
 func TestStreamWhoseUsageProvesTruncationEndsWithAnError(t *testing.T) {
 	for name, events := range countingStreams {
 		for language, text := range map[string]string{"English": long(1, 4*4400), "Chinese": chinese(7000)} {
-			atBothDoors(t, name+" in "+language, func(f *rig) {
+			viaHTTPAndPicker(t, name+" in "+language, func(f *rig) {
 				s, api := f.addConfirmedServer("a", 4096), streamAPIs[name]
 				s.answer(api.sends(events.opening+api.token+fmt.Sprintf(events.ending, 4000), nil))
 				if r := f.ask(api.path, api.body(text)); r.status != 200 || r.err != nil || strings.Contains(r.text, events.errorEvent) {
@@ -592,7 +592,7 @@ func TestEachLongInputOfABatchIsCheckedForTruncation(t *testing.T) {
 		"a text of a round length":     {[]string{words(9), words(2048)}, 4096, 200, 3},
 		"short texts need no checking": {slices.Repeat([]string{words(900)}, 30), 2048, 200, 1},
 	} {
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			s := f.addConfirmedServer("a", 8192)
 			s.answer(embedsUpTo(c.limit))
 			input, _ := json.Marshal(c.input)

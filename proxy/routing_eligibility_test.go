@@ -52,8 +52,8 @@ func (c *peakCounter) answers(then http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-// atBothDoors runs a test with the HTTP door and with the endpoint picker.
-func atBothDoors(t *testing.T, name string, test func(*rig), options ...rigOption) {
+// viaHTTPAndPicker runs a test through the HTTP listener and through the endpoint picker.
+func viaHTTPAndPicker(t *testing.T, name string, test func(*rig), options ...rigOption) {
 	inVirtualFleet(t, "http/"+name, test, options...)
 	behindDataPlane(t, "picker/"+name, func(f *rig, _ *dataPlane) { test(f) }, options...)
 }
@@ -165,7 +165,7 @@ func TestAllPartsAgreeOnWhichBackendTakesARequest(t *testing.T) {
 			if queue {
 				wantPeak = min(wantPeak, 2)
 			}
-			atBothDoors(t, state+"/"+name, func(f *rig) {
+			viaHTTPAndPicker(t, state+"/"+name, func(f *rig) {
 				var engines peakCounter
 				f.addListing("spare", `{"id":"small"}`, engines.answers(chatAnswer))
 				s.enter(f, f.start("a", engines.answers(chatAnswer)))
@@ -264,7 +264,7 @@ func TestRetriesDoNotGatherOnOneLastResort(t *testing.T) {
 
 func TestEngineGetsNoMoreThanItsSlots(t *testing.T) {
 	longtest.SkipIfShort(t)
-	atBothDoors(t, "it has every prompt cached", func(f *rig) {
+	viaHTTPAndPicker(t, "it has every prompt cached", func(f *rig) {
 		var home peakCounter
 		f.add("a", home.answers(answersJSON(saying(""))))
 		for i := range 6 {
@@ -293,7 +293,7 @@ func TestWaitersMoveToTheFallbackModel(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, api := range streamAPIs {
 		for _, discovered := range []bool{false, true} {
-			atBothDoors(t, fmt.Sprintf("%s/discovered %t", name, discovered), func(f *rig) {
+			viaHTTPAndPicker(t, fmt.Sprintf("%s/discovered %t", name, discovered), func(f *rig) {
 				var spare peakCounter
 				f.addListing("spare", `{"id":"small"}`, spare.answers(api.sends(api.whole(), nil)))
 				f.add("a", delayed(time.Minute, api.sends(api.whole(), nil)))
@@ -388,7 +388,7 @@ func byModel(big, small http.HandlerFunc) http.HandlerFunc {
 }
 
 func TestFallbackServesWhereOnlyAnEngineWithoutThePathIsLeft(t *testing.T) {
-	atBothDoors(t, "the other is drained", func(f *rig) {
+	viaHTTPAndPicker(t, "the other is drained", func(f *rig) {
 		f.add("lacks", http.NotFound)
 		lacks := f.pool.All()[0]
 		f.add("drained", chatAnswer)
@@ -426,7 +426,7 @@ func TestFallbackOnTheSameServer(t *testing.T) {
 }
 
 func TestFallbackDoesNotWaitForModelLists(t *testing.T) {
-	atBothDoors(t, "slow list", func(f *rig) {
+	viaHTTPAndPicker(t, "slow list", func(f *rig) {
 		f.addListing("spare", `{"id":"small"}`, chatAnswer)
 		third := f.addListing("third", `{"id":"third"}`, chatAnswer)
 		third.route("/v1/models", delayed(1500*time.Millisecond, answers(200, "application/json", `{"data":[{"id":"third"},{"id":"m"}]}`)))
@@ -478,7 +478,7 @@ func TestAdaptersShareTheSlotsOfTheirEngines(t *testing.T) {
 		"on one engine":    {[][]int{{0, 1, 2, 3, 4, 5, 6}}, 2, 2},
 		"on mixed engines": {[][]int{{0, 3, 4, 6}, {1, 3, 5, 6}, {2, 4, 5, 6}}, 6, 6},
 	} {
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			var fleet peakCounter
 			for i, adapters := range c.adapters {
 				f.addListing(fmt.Sprint("e", i), adapterCards(adapters...), fleet.answers(chatAnswer))
@@ -596,7 +596,7 @@ func checkConversationsStay(t *testing.T, conversations, least, most int) {
 			return f.ask("/v1/completions", fmt.Sprintf(`{"model":"m","prompt":%q}`, system+long(i, 4000)[:1200*(turn+1)]))
 		},
 	} {
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			f.addTrial(chatAnswer)
 			tried := 0
 			for i := range conversations {
@@ -614,7 +614,7 @@ func checkConversationsStay(t *testing.T, conversations, least, most int) {
 }
 
 func TestChangedShareMovesConversationsInSpiteOfTheirCache(t *testing.T) {
-	atBothDoors(t, "there and back", func(f *rig) {
+	viaHTTPAndPicker(t, "there and back", func(f *rig) {
 		f.addTrial(chatAnswer)
 		for _, step := range []struct {
 			percent float64
@@ -797,7 +797,7 @@ func TestLoneReplicaIsReplacedWithoutAFailure(t *testing.T) {
 		"drained": func(f *rig) { f.must(f.pool.Drain("old")) },
 		"removed": func(f *rig) { f.must(f.pool.Remove("old")) },
 	} {
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			f.add("old", chatAnswer)
 			time.Sleep(time.Minute)
 			f.addSlowly("new", "m", time.Second)

@@ -196,7 +196,7 @@ func (f *rig) addDown() {
 }
 
 func TestFallbackThatIsTooShortIsSkipped(t *testing.T) {
-	atBothDoors(t, "by its list", func(f *rig) {
+	viaHTTPAndPicker(t, "by its list", func(f *rig) {
 		f.addDown()
 		first := f.addLimited("first", "first", 8192)
 		f.addLimited("second", "second", 131072)
@@ -238,7 +238,7 @@ func TestFallbacksRefusalNeverHidesTheFirstModelsError(t *testing.T) {
 		f.addListing("first", `{"id":"first"}`, status(400))
 		f.addListing("second", `{"id":"second"}`, limitedTo(1))
 	}
-	atBothDoors(t, "down", func(f *rig) {
+	viaHTTPAndPicker(t, "down", func(f *rig) {
 		f.addDown()
 		addFallbacks(f)
 		f.want(f.ask(chatPath, chat("hi")), 503, "no_backend", "fallback")
@@ -311,7 +311,7 @@ func TestStudyFailingEnginesGiveWayToTheFallbackAndReturn(t *testing.T) {
 func checkFailingEnginesGiveWay(t *testing.T, fleets, tenantSets [][]string) {
 	for _, ids := range fleets {
 		for _, tenants := range tenantSets {
-			atBothDoors(t, fmt.Sprint(ids, tenants), func(f *rig) {
+			viaHTTPAndPicker(t, fmt.Sprint(ids, tenants), func(f *rig) {
 				f.addListing("spare", `{"id":"small"}`, chatAnswer)
 				var engines []*virtualEngine
 				for _, id := range ids {
@@ -338,7 +338,7 @@ func checkFailingEnginesGiveWay(t *testing.T, fleets, tenantSets [][]string) {
 }
 
 func TestFailingEngineIsShownAndKeepsItsRequestsWithoutAFallback(t *testing.T) {
-	atBothDoors(t, "alone", func(f *rig) {
+	viaHTTPAndPicker(t, "alone", func(f *rig) {
 		var load peakCounter
 		e := f.add("a", load.answers(cudaError))
 		for _, done := range f.beginMany(12, "m") {
@@ -355,7 +355,7 @@ func TestFailingEngineIsShownAndKeepsItsRequestsWithoutAFallback(t *testing.T) {
 }
 
 func TestWaitersLeaveAFailingEngine(t *testing.T) {
-	atBothDoors(t, "queue", func(f *rig) {
+	viaHTTPAndPicker(t, "queue", func(f *rig) {
 		f.addListing("spare", `{"id":"small"}`, chatAnswer)
 		f.add("a", delayed(answerTime, cudaError))
 		for _, done := range f.beginMany(12, "m")[3:] {
@@ -366,7 +366,7 @@ func TestWaitersLeaveAFailingEngine(t *testing.T) {
 
 func TestOneClientsFailuresSendOnlyThatClientToTheFallback(t *testing.T) {
 	for _, servedBefore := range []int{0, 1} {
-		atBothDoors(t, fmt.Sprint("the other had ", servedBefore, " answers"), func(f *rig) {
+		viaHTTPAndPicker(t, fmt.Sprint("the other had ", servedBefore, " answers"), func(f *rig) {
 			f.addListing("spare", `{"id":"small"}`, chatAnswer)
 			e := f.add("a", chatAnswer)
 			f.askInTurn(servedBefore, "two")
@@ -383,7 +383,7 @@ func TestOneClientsFailuresSendOnlyThatClientToTheFallback(t *testing.T) {
 }
 
 func TestClientThatFailedLastDoesNotTakeEveryTrial(t *testing.T) {
-	atBothDoors(t, "two clients", func(f *rig) {
+	viaHTTPAndPicker(t, "two clients", func(f *rig) {
 		f.addListing("spare", `{"id":"small"}`, chatAnswer)
 		e := f.add("a", cudaError)
 		f.askInTurn(3, "one", "two")
@@ -396,7 +396,7 @@ func TestClientThatFailedLastDoesNotTakeEveryTrial(t *testing.T) {
 }
 
 func TestPromptThatAlwaysFailsCausesNoFallback(t *testing.T) {
-	atBothDoors(t, "one prompt", func(f *rig) {
+	viaHTTPAndPicker(t, "one prompt", func(f *rig) {
 		f.addListing("spare", `{"id":"small"}`, chatAnswer)
 		f.add("a", cudaError)
 		for range 10 {
@@ -408,7 +408,7 @@ func TestPromptThatAlwaysFailsCausesNoFallback(t *testing.T) {
 
 func TestFailingFallbackComesBeforeALastResort(t *testing.T) {
 	longtest.SkipIfShort(t)
-	atBothDoors(t, "asleep", func(f *rig) {
+	viaHTTPAndPicker(t, "asleep", func(f *rig) {
 		spare := f.addListing("spare", `{"id":"small"}`, cudaError)
 		backendStates["asleep"].enter(f, f.start("a", chatAnswer))
 		f.askInTurn(10, "one")

@@ -164,7 +164,7 @@ func (f *rig) prefillSpeed(id string) fleet.Sourced[int] {
 }
 
 func TestAnswerThatIsNotStreamedAsAskedTeachesNoPrefillSpeed(t *testing.T) {
-	atBothDoors(t, "", func(f *rig) {
+	viaHTTPAndPicker(t, "", func(f *rig) {
 		f.add("a", delayed(time.Minute, chatAnswer))
 		f.want(f.ask(chatPath, streamAPIs["chat"].body(long(1, 40_000))), 200)
 		if speed := f.prefillSpeed("a"); speed.From != fleet.FromDefault {
@@ -182,7 +182,7 @@ func TestEnginesOwnTimingsTeachThePrefillSpeed(t *testing.T) {
 			`{"done":true,"prompt_eval_count":10000,"prompt_eval_duration":2000000000,"eval_count":1}`,
 		},
 	} {
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			f.add("a", delayed(time.Minute, answersJSON(c.answer)))
 			f.want(f.ask(c.path, c.body), 200)
 			if speed := f.prefillSpeed("a"); speed.From != fleet.FromTraffic || speed.Value < 4500 || speed.Value > 5500 {
@@ -198,7 +198,7 @@ func TestChunkWithOnlyTheRoleIsNoOutput(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	rest := api.token + "data: [DONE]\n\n"
-	atBothDoors(t, "prefill", func(f *rig) {
+	viaHTTPAndPicker(t, "prefill", func(f *rig) {
 		f.add("a", api.sends(roleChunk, delayed(2*time.Second, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, rest) })))
 		done := f.begin(chatPath, api.body(long(1, 40_000)))
 		time.Sleep(time.Second)
@@ -213,7 +213,7 @@ func TestChunkWithOnlyTheRoleIsNoOutput(t *testing.T) {
 			f.Errorf("learned %d tokens a second, want 5,000", speed)
 		}
 	}, with(func(c *rigConfig) { c.FirstOutputTimeout = time.Second })) // which the role ends: an engine may hide its reasoning
-	atBothDoors(t, "silence", func(f *rig) {
+	viaHTTPAndPicker(t, "silence", func(f *rig) {
 		f.add("a", api.sends(roleChunk, staysSilent))
 		f.want(f.ask(chatPath, api.body("hi")), 200, "--stream-idle")
 	})

@@ -907,11 +907,11 @@ func TestRefusedRankIsDropped(t *testing.T) {
 	}
 	for name, refuse := range map[string]func(string) http.HandlerFunc{"by status": badRequest, "in a stream": inStream} {
 		for _, left := range []int{2, 1} {
-			atBothDoors(t, fmt.Sprint(name, ", ranks left: ", left), func(f *rig) {
+			viaHTTPAndPicker(t, fmt.Sprint(name, ", ranks left: ", left), func(f *rig) {
 				s := f.addShrinking("0.35.0", refuse)
 				s.ranks.Store(int64(left))
 				failed := f.flood(20, time.Second, "fine", func(i int) <-chan reply { return f.begin(chatPath, api.body(long(i, 4000))) })
-				retries := int(f.retries()) // none at the picker's door
+				retries := int(f.retries()) // none through the picker
 				if failed+retries != 1 || retries == 0 && !f.isPicker() || s.refusals.Load() != 1 || f.pool.Get("a").Facts().Ranks() != left {
 					f.Errorf("%d requests failed after %d refusals, and the log is\n%s", failed, s.refusals.Load(), f.log)
 				}

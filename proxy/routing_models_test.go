@@ -192,7 +192,7 @@ func (f *rig) addResolving(id, cards string) *virtualEngine {
 
 func TestAPrefixServesAdaptersThatNoEngineLists(t *testing.T) {
 	var last lastRecord
-	atBothDoors(t, "on demand", func(f *rig) {
+	viaHTTPAndPicker(t, "on demand", func(f *rig) {
 		f.addResolving("e", "")
 		ask := func(tenant, model string) reply {
 			return f.ask(chatPath, `{"model":"`+model+`"}`, "Authorization", tenant)

@@ -258,7 +258,7 @@ func TestCacheLineNamesTheCauseAndItsRemedy(t *testing.T) {
 		f.want(f.ask(chatPath, chat(opening, "fine", question)), 200)
 	}
 	const allows = "0 % of prompt tokens cached, of 40 % that the traffic allows. "
-	atBothDoors(t, "evicted", func(f *rig) {
+	viaHTTPAndPicker(t, "evicted", func(f *rig) {
 		f.add("a", cachesNothing(noneCached))
 		turns(f, func() { f.want(f.ask("/v1/embeddings", `{"model":"m","input":"`+question+`"}`), 200) })
 		f.wantCacheLine(allows+"Missed: 40 % evicted.", ticket.MissEvicted, "report it. The caches are too small")

@@ -75,7 +75,7 @@ func wantDistinct(f *rig, what string, values ...string) {
 }
 
 func TestEachTenantHasItsOwnSaltOnEveryPathThatTakesOne(t *testing.T) {
-	atBothDoors(t, "defaults", func(f *rig) {
+	viaHTTPAndPicker(t, "defaults", func(f *rig) {
 		var in inbox
 		f.add("e", in.serve)
 		for _, path := range []string{
@@ -100,7 +100,7 @@ func TestEachTenantHasItsOwnSaltOnEveryPathThatTakesOne(t *testing.T) {
 }
 
 func TestAClientsSaltIsMixedWithItsTenants(t *testing.T) {
-	atBothDoors(t, "defaults", func(f *rig) {
+	viaHTTPAndPicker(t, "defaults", func(f *rig) {
 		var in inbox
 		f.add("e", in.serve)
 		salt := func(tenant, members string, header ...string) string {
@@ -194,7 +194,7 @@ func TestBehindADataPlaneTheClientsRetryGoesWithoutARefusedSalt(t *testing.T) {
 
 func TestNoRequestTakesItsSaltAway(t *testing.T) {
 	for _, owner := range []string{"vllm", "sglang", "unknown"} {
-		atBothDoors(t, owner, func(f *rig) {
+		viaHTTPAndPicker(t, owner, func(f *rig) {
 			var salts []string
 			f.addListing("e", `{"id":"m","owned_by":"`+owner+`"}`, func(w http.ResponseWriter, r *http.Request) {
 				body, _ := io.ReadAll(r.Body)
@@ -226,7 +226,7 @@ func TestMediaUUIDsAreEachTenantsOwn(t *testing.T) {
 	const part = `{"type":"image_url","image_url":{"url":"http://host/i"},"uuid":"image-1"}`
 	const message = `{"role":"user","content":[{"type":"text","text":"hi"},` + part + `]}`
 	renamed := regexp.MustCompile(`d":"([0-9a-f]{32})"}|\["([0-9a-f]{32})"\]`)
-	atBothDoors(t, "defaults", func(f *rig) {
+	viaHTTPAndPicker(t, "defaults", func(f *rig) {
 		var in inbox
 		f.add("e", in.serve)
 		for _, c := range []struct{ path, members string }{
@@ -308,7 +308,7 @@ func TestSteeringNeverDropsWhatShapesTheAnswer(t *testing.T) {
 		{`"operators_own":1`, "x-x"},
 	}
 	for i, mode := range []string{"", bodyfilter.SteeringStrip, bodyfilter.SteeringRefuse} {
-		atBothDoors(t, "mode "+mode, func(f *rig) {
+		viaHTTPAndPicker(t, "mode "+mode, func(f *rig) {
 			var in inbox
 			f.add("e", in.serve)
 			for _, c := range members {
@@ -351,7 +351,7 @@ func TestSteeringPassesWithoutTenantsOrOnRequest(t *testing.T) {
 }
 
 func TestAVendorsKeyBesideATokenReachesNoEngine(t *testing.T) {
-	atBothDoors(t, "no tenants", func(f *rig) {
+	viaHTTPAndPicker(t, "no tenants", func(f *rig) {
 		var in inbox
 		f.add("e", in.serve)
 		for _, c := range []struct{ authorization, apiKey, want string }{
@@ -479,7 +479,7 @@ func TestNoResponseShowsAnotherTenantsCachedTokens(t *testing.T) {
 		"LMCache":           {"vllm", "lmcache:num_hit_tokens_total", chatPath, `"stream":true`},
 		"3FS":               {"vllm", "vllm:hf3fs_save_duration_seconds_count", chatPath, `"stream":false`},
 	} {
-		atBothDoors(t, name, func(f *rig) {
+		viaHTTPAndPicker(t, name, func(f *rig) {
 			engine := f.addSaltless(c.owner, c.metrics)
 			shown := func(tenant string, messages ...string) int {
 				return f.shownCached(tenant, c.path, withMembers(chat(messages...), c.fields))

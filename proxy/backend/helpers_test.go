@@ -104,19 +104,19 @@ func (s *fakeSlots) cache(id string) [2]int {
 
 // network is TCP without sockets: addresses that nobody listens on refuse.
 type network struct {
-	mu    sync.Mutex
-	doors map[string]*fakeListener
-	dials map[string]int
-	black map[string]bool // addresses that never answer
+	mu        sync.Mutex
+	listeners map[string]*fakeListener
+	dials     map[string]int
+	black     map[string]bool // addresses that never answer
 }
 
 func newNetwork() *network {
-	return &network{doors: map[string]*fakeListener{}, dials: map[string]int{}, black: map[string]bool{}}
+	return &network{listeners: map[string]*fakeListener{}, dials: map[string]int{}, black: map[string]bool{}}
 }
 
 func (n *network) dial(ctx context.Context, _, address string) (net.Conn, error) {
 	n.mu.Lock()
-	d, black := n.doors[address], n.black[address]
+	d, black := n.listeners[address], n.black[address]
 	n.dials[address]++
 	n.mu.Unlock()
 	if black {
@@ -141,7 +141,7 @@ func (n *network) listen(address string) *fakeListener {
 	d := &fakeListener{network: n, address: address, conns: make(chan net.Conn), closed: make(chan struct{})}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.doors[address] = d
+	n.listeners[address] = d
 	return d
 }
 
@@ -172,7 +172,7 @@ func (d *fakeListener) Accept() (net.Conn, error) {
 func (d *fakeListener) Close() error {
 	d.once.Do(func() {
 		d.network.mu.Lock()
-		delete(d.network.doors, d.address)
+		delete(d.network.listeners, d.address)
 		d.network.mu.Unlock()
 		close(d.closed)
 	})

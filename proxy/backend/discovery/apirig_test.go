@@ -27,9 +27,9 @@ import (
 // fakeAPI is an API server, as far as slices of one namespace go: TLS, tokens, pages,
 // watches with bookmarks, versions that are forgotten.
 type fakeAPI struct {
-	folder string
-	door   *listener
-	server *httptest.Server
+	folder   string
+	listener *listener
+	server   *httptest.Server
 
 	pods     string // the list of labelled pods; "" forbids it
 	podLists atomic.Int32
@@ -64,10 +64,10 @@ func inAPI(t *testing.T, test func(t *testing.T, a *fakeAPI)) {
 			folder: folder, token: "first", version: 100, items: map[string]string{}, page: 500,
 			wake: make(chan struct{}), ended: make(chan struct{}),
 		}
-		a.door = &listener{conns: make(chan net.Conn), closed: make(chan struct{})}
+		a.listener = &listener{conns: make(chan net.Conn), closed: make(chan struct{})}
 		a.server = httptest.NewUnstartedServer(a)
 		a.server.Listener.Close()
-		a.server.Listener = a.door
+		a.server.Listener = a.listener
 		a.server.StartTLS()
 		t.Cleanup(a.server.Close) // after what follow runs has ended
 		a.write(t, "token", "first\n")
@@ -88,7 +88,7 @@ func (a *fakeAPI) options(l *logs) Options {
 	in := func(name string) string { return filepath.Join(a.folder, name) }
 	return Options{Logger: l.logger(), Kubernetes: Kubernetes{
 		API: a.server.URL, TokenFile: in("token"), CAFile: in("ca.crt"), NamespaceFile: in("namespace"),
-		dial: a.door.dial,
+		dial: a.listener.dial,
 	}}
 }
 

@@ -37,7 +37,7 @@ func drawGroups(s *scenario, d dice) {
 	s.start(d, (*world).talkBehindExamples)
 }
 
-// talkInTrial holds conversations whose turns go through any node and door. Some have no name. The others are named by
+// talkInTrial holds conversations whose turns go through any node and entry point. Some have no name. The others are named by
 // the operator's header, and their first message changes.
 func (w *world) talkInTrial(d dice) {
 	w.repeat(d, 2*time.Second, func(d dice) {

@@ -72,7 +72,7 @@ func (w *world) checkHistory() {
 // metClosedPicker reports whether Envoy had the request just as the node began to stop, or lost its stream
 // together with the picker's last answer, at --drain-timeout.
 func (w *world) metClosedPicker(r *request) bool {
-	if r.door != pickerDoor {
+	if r.entryPoint != viaPicker {
 		return false
 	}
 	if len(r.lines) == 0 {
@@ -203,7 +203,7 @@ func (r *request) hasWholeAnswer() bool {
 
 // hasEnginesFailure reports whether the client has got what an engine, or the Envoy before it, made of this request.
 func (r *request) hasEnginesFailure() bool {
-	if r.door == pickerDoor && bytes.HasPrefix(r.answer, []byte("upstream connect error")) {
+	if r.entryPoint == viaPicker && bytes.HasPrefix(r.answer, []byte("upstream connect error")) {
 		return true
 	}
 	if r.hasProxysError() {

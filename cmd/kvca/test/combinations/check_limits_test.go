@@ -27,7 +27,7 @@ func (r *request) cost() int64 {
 		return r.estimate() + 500 // the stored prompt
 	case worked:
 		return 2 * r.estimate() // a query may be scored against two documents
-	case len(r.lines) == 1 && r.lines[0].Attempts > 0 && (r.left() || r.door == pickerDoor && r.err != nil):
+	case len(r.lines) == 1 && r.lines[0].Attempts > 0 && (r.left() || r.entryPoint == viaPicker && r.err != nil):
 		return r.estimate()
 	}
 	return 0

@@ -69,14 +69,14 @@ func (s nodeStatus) holdings(node string, engines int) (held []string) {
 	return held
 }
 
-// checkFreshRequests sends a new session to each node, door and model, one at a time. None may wait or fail.
+// checkFreshRequests sends a new session to each node, entry point and model, one at a time. None may wait or fail.
 func (w *world) checkFreshRequests() {
 	time.Sleep(recoveryTime)
 	d := newDice(w.seed, "fresh")
 	for _, g := range w.running() {
-		for _, door := range w.doors {
+		for _, entryPoint := range w.entryPoints {
 			r := w.newRequest(d)
-			r.door, r.leaveAfter, r.fresh = door, 0, true
+			r.entryPoint, r.leaveAfter, r.fresh = entryPoint, 0, true
 			r.tenant = w.unlimitedTenant()
 			r.header.Set("X-Session-Id", fmt.Sprint("fresh-", r.number))
 			r.setPrompt(d, chatAPI, []string{d.words(6000)}, nil)

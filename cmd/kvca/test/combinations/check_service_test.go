@@ -167,12 +167,12 @@ func (w *world) canServe(r *request, model string, without []*engineHost) bool {
 }
 
 func (w *world) maySplit(r *request) bool {
-	return r.door == httpDoor && r.api != nil && r.api.generates && !r.pinned
+	return r.entryPoint == viaHTTP && r.api != nil && r.api.generates && !r.pinned
 }
 
 // retriedByEnvoy reports whether Envoy went on to another address, which it got earlier, without asking.
 func (r *request) retriedByEnvoy() bool {
-	return r.door == pickerDoor && (len(r.visits) > 1 || len(r.lines) == 1 && r.lines[0].Attempts > 1)
+	return r.entryPoint == viaPicker && (len(r.visits) > 1 || len(r.lines) == 1 && r.lines[0].Attempts > 1)
 }
 
 // beside returns the other requests that were under way at the same time.
@@ -197,7 +197,7 @@ func (w *world) bytesBeside(r *request) int {
 // rules of their own.
 func (w *world) checkRetries(r *request) {
 	for i, v := range r.visits {
-		if v.engine.role == "" && r.door == httpDoor && !r.pinned && slices.Contains([]int{429, 502, 503, 504}, v.status) {
+		if v.engine.role == "" && r.entryPoint == viaHTTP && !r.pinned && slices.Contains([]int{429, 502, 503, 504}, v.status) {
 			again := slices.ContainsFunc(r.visits[i+1:], func(later *visit) bool { return later.engine == v.engine })
 			w.expect(promiseRetry, !again, "%v", r)
 		}

@@ -61,7 +61,7 @@ func (w *world) checkLength(r *request) {
 		return
 	}
 	// Behind Envoy, a request stays at the engine that it has reached.
-	if r.door == pickerDoor && r.visits[0].engine.serves(model) {
+	if r.entryPoint == viaPicker && r.visits[0].engine.serves(model) {
 		return
 	}
 	unlisted := slices.DeleteFunc(slices.Clone(w.fleet), func(e *engineHost) bool { return !w.mayBeUnknown(e, r) })

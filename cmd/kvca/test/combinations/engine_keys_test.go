@@ -29,7 +29,7 @@ func (w *world) rotateEngineKey(d dice) {
 	nodetest.WriteFile(engineKeyFile, newEngineKey+"\n"+oldEngineKey)
 	time.Sleep(reloadTime)
 	keys := []string{newEngineKey}
-	if slices.Contains(w.doors, pickerDoor) {
+	if slices.Contains(w.entryPoints, viaPicker) {
 		keys = append(keys, oldEngineKey)
 	}
 	for _, e := range w.fleet {

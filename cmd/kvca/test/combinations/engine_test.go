@@ -30,7 +30,7 @@ var slowProfile = engine.Profile{
 	KVTokens: cacheTokens, TokenBytes: 128 << 10, BlockTokens: 64, MaxBatchedTokens: 8192, MaxSeqs: 64,
 }
 
-// engineHost runs a simulated engine, and notes what passes its door.
+// engineHost runs a simulated engine, and records the requests that reach it.
 type engineHost struct {
 	*engineSpec
 	w    *world
@@ -41,11 +41,11 @@ type engineHost struct {
 	busy atomic.Bool
 
 	// w.mu guards these.
-	server   *engine.Server // nil while it is dead
-	door     *http.Server
-	stop     func()
-	removed  bool // from the nodes' settings
-	commands []time.Duration
+	server     *engine.Server // nil while it is dead
+	httpServer *http.Server
+	stop       func()
+	removed    bool // from the nodes' settings
+	commands   []time.Duration
 }
 
 // visit is one arrival of a client's request at an engine.
@@ -82,7 +82,7 @@ func (e *engineHost) start() {
 	started, err := nodetest.StartEngine(e.host, nodetest.EngineConfig{ServerConfig: cfg, Port: enginePort, Wrap: e.observe, IdleTimeout: 5 * time.Second})
 	e.w.must(err)
 	e.w.locked(func() {
-		e.server, e.door = started.Server, started.HTTP
+		e.server, e.httpServer = started.Server, started.HTTP
 		e.stop = started.Close
 	})
 }

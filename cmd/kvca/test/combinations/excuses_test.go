@@ -140,7 +140,7 @@ func (w *world) enginesExcuse(r *request) excuse {
 		return excuse{}
 	case r.failedEngines() > 0 && r.hasEnginesFailure() && !w.canServe(r, r.visits[len(r.visits)-1].engine.model, troubled):
 		return excuse{"an engine's own error moves a request only within its model", met}
-	case r.door == pickerDoor:
+	case r.entryPoint == viaPicker:
 		return excuse{"Envoy does not retry", met}
 	case r.attempts() >= maxAttempts && len(faults) > 1, r.failedEngines()+w.frozenUnder(r) > 1:
 		return excuse{"attempts are limited", met}

@@ -158,7 +158,7 @@ var optionFeatures = []feature{
 		s.models = append(s.models, "famous")
 	}},
 	{"picker", 2, func(s *scenario, d dice) {
-		s.doors = append(s.doors, pickerDoor)
+		s.entryPoints = append(s.entryPoints, viaPicker)
 		s.set(d, "picker-fallbacks", 0, 2)
 	}},
 	{"steering", 1, func(s *scenario, d dice) {

@@ -18,11 +18,11 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-type door string
+type entryPoint string
 
 const (
-	httpDoor   door = "http"
-	pickerDoor door = "picker"
+	viaHTTP   entryPoint = "http"
+	viaPicker entryPoint = "picker"
 )
 
 const (
@@ -44,7 +44,7 @@ type request struct {
 	tenant       *tenantSpec // nil without a keys file
 	model        string      // as the client names it
 	system       string      // the system prompt of a chat, if it has one
-	door         door
+	entryPoint   entryPoint
 	sender
 	// refusals are the statuses of which a mistake must get one.
 	refusals []int
@@ -72,7 +72,7 @@ type request struct {
 }
 
 func (r *request) String() string {
-	text := fmt.Sprintf("request %d: %s %s of %q for %q by %s", r.number, r.method, r.path, r.tenantName(), r.model, r.door)
+	text := fmt.Sprintf("request %d: %s %s of %q for %q by %s", r.number, r.method, r.path, r.tenantName(), r.model, r.entryPoint)
 	if r.gateway != nil {
 		text += " at " + r.gateway.name
 	}
@@ -98,7 +98,7 @@ func (r *request) left() bool { return r.leaveAfter > 0 && errors.Is(r.err, cont
 
 // newRequest draws a client, and numbers its request.
 func (w *world) newRequest(d dice) *request {
-	r := &request{method: http.MethodPost, header: http.Header{}, model: oneOf(d, w.models...), door: oneOf(d, w.doors...), span: span{to: forever}}
+	r := &request{method: http.MethodPost, header: http.Header{}, model: oneOf(d, w.models...), entryPoint: oneOf(d, w.entryPoints...), span: span{to: forever}}
 	if len(w.tenants) > 0 {
 		r.tenant = oneOf(d, w.tenants...)
 	}
@@ -142,7 +142,7 @@ func (w *world) send(d dice, r *request) {
 	var open []*gateway
 	w.locked(func() {
 		for _, g := range w.gateways {
-			if g.ready && (!g.stopping || r.door == httpDoor) && !slices.ContainsFunc(w.gateways, g.isReplacedBy(w)) {
+			if g.ready && (!g.stopping || r.entryPoint == viaHTTP) && !slices.ContainsFunc(w.gateways, g.isReplacedBy(w)) {
 				open = append(open, g)
 			}
 		}
@@ -165,7 +165,7 @@ func (g *gateway) isReplacedBy(w *world) func(*gateway) bool {
 
 func (w *world) sendTo(g *gateway, r *request, prefixed bool) {
 	url := "http://" + w.address(g.name) + clientPort
-	if r.door == pickerDoor {
+	if r.entryPoint == viaPicker {
 		url = "http://" + g.envoy
 	}
 	if prefixed && w.has("edge") {

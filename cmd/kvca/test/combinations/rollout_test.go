@@ -47,7 +47,7 @@ func (w *world) repeatUntilAnswered(d dice) {
 		w.locked(func() {
 			*r = request{
 				number: r.number, repeats: first, span: r.span, api: first.api, method: first.method, path: first.path, header: first.header,
-				body: first.body, tenant: first.tenant, model: first.model, door: first.door, sender: first.sender,
+				body: first.body, tenant: first.tenant, model: first.model, entryPoint: first.entryPoint, sender: first.sender,
 			}
 		})
 		w.send(d, r)

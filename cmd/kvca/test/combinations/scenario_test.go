@@ -27,15 +27,15 @@ type scenario struct {
 	seed      uint64
 	features  []string
 
-	nodes    int
-	settings map[string]any // of every node, by the name of the option
-	files    map[string]string
-	engines  []*engineSpec
-	protocol engine.Protocol // of the engines that have a role
-	tenants  []*tenantSpec
-	models   []string // the names that clients ask for
-	apis     []*api
-	doors    []door
+	nodes       int
+	settings    map[string]any // of every node, by the name of the option
+	files       map[string]string
+	engines     []*engineSpec
+	protocol    engine.Protocol // of the engines that have a role
+	tenants     []*tenantSpec
+	models      []string // the names that clients ask for
+	apis        []*api
+	entryPoints []entryPoint
 	// leaving is the share of clients that give up early.
 	leaving      float64
 	networkDelay time.Duration
@@ -137,7 +137,7 @@ func drawFeatures(seed uint64) (names []string) {
 func newScenario(seed uint64, names []string) *scenario {
 	s := &scenario{
 		seed: seed, features: names, nodes: 1, settings: map[string]any{}, files: map[string]string{},
-		models: []string{mainModel}, apis: []*api{chatAPI}, doors: []door{httpDoor},
+		models: []string{mainModel}, apis: []*api{chatAPI}, entryPoints: []entryPoint{viaHTTP},
 		calm: slices.ContainsFunc(names, isWorkload), streaming: 0.3,
 	}
 	d := newDice(seed, "base")

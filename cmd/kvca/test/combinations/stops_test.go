@@ -35,9 +35,9 @@ func (w *world) stopForAWhile(d dice, e *engineHost) {
 	time.Sleep(time.Second)
 	w.during(string(cfg.Way), e.id, func() {
 		var server *engine.Server
-		var door *http.Server
-		w.locked(func() { server, door = e.server, e.door })
-		server.Stop(context.Background(), door, cfg)
+		var httpServer *http.Server
+		w.locked(func() { server, httpServer = e.server, e.httpServer })
+		server.Stop(context.Background(), httpServer, cfg)
 		aWhile(d)
 		e.kill()
 		e.start()
@@ -83,7 +83,7 @@ func (w *world) checkWhole(r *request) {
 // checkMovedOn judges a request whose first engine stopped before the client had any output. Envoy can't move one.
 // A failure is left to the excuses, none of which covers it while another engine could serve it.
 func (w *world) checkMovedOn(r *request) {
-	if r.door != httpDoor || r.api == nil || !r.api.generates || r.refusals != nil || r.left() || len(r.visits) == 0 {
+	if r.entryPoint != viaHTTP || r.api == nil || !r.api.generates || r.refusals != nil || r.left() || len(r.visits) == 0 {
 		return
 	}
 	first := r.visits[0]

@@ -78,7 +78,7 @@ func TestOwnValuesWinOverTheClustersAlsoAfterAReload(t *testing.T) {
 	})
 }
 
-func TestNodeThatCannotGetTheKeysRefusesAtEveryDoor(t *testing.T) {
+func TestNodeThatCannotGetTheKeysRefusesAtEveryEntryPoint(t *testing.T) {
 	inWorld(t, 3, func(w *world) {
 		w.common["cluster_secret_file"] = nil
 		a := w.startReady("a", settings{"backend": w.engines("e1"), "keys_file": w.keys("acme")})
