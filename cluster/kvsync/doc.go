@@ -1,9 +1,9 @@
 // Package kvsync replicates the KV index between nodes. It is a service of the cluster.
 //
-// The unit of replication is a source: the blocks that one rank of one backend holds. A node that
-// reads a source, from the engine's events ([Feed]) or from an agent, publishes it: it offers the
-// source to all peers. A node that does not read it subscribes to one publisher, the first by name
-// that is live. Each entry therefore travels once to each node.
+// The unit of replication is a source: the blocks that one data-parallel rank of one backend
+// caches. A node that reads a source, from the engine's events ([Feed]) or from an agent, publishes
+// it: it offers the source to all peers. A node that does not read it subscribes to one publisher,
+// the first by name that is live. Each entry therefore travels once to each node.
 //
 // What a peer or an agent sent is forgotten when its link ends. An agent is a process beside an
 // engine that streams its events to one node, whose Feed then publishes them. Agents are not peers.
@@ -28,7 +28,7 @@
 //
 // The order is Service.mu, a sender's or receiver's lock, the source's own, then Feed.mu and the
 // lock of the list of changed feeds. Only the cluster's flush sends parts: the handlers just mark a
-// sender as due. One goroutine for each peer applies them.
+// sender as due. One goroutine for each peer applies the parts that arrive from it.
 //
 // # Bounds
 //

@@ -217,7 +217,7 @@ func (d *Directory) useFile(s *snapshot) {
 	}
 }
 
-// use makes requests use a snapshot, and returns the previous one.
+// use activates a snapshot, and returns the previous one.
 func (d *Directory) use(s *snapshot) *snapshot {
 	defer state.Wake(d.replaced)
 	return d.snapshot.Swap(s)

@@ -82,8 +82,8 @@ func CanonicalHash(text string) (string, error) {
 	return sum.String(), err
 }
 
-// FingerprintOf returns the fingerprint of the key with a hash, or keyring.Anonymous for that.
-// secret is as for Digests.
+// FingerprintOf returns the fingerprint of the key with the given hash. It returns
+// keyring.Anonymous unchanged. secret is as for Digests.
 func FingerprintOf(hash string, secret []byte) string {
 	return newFingerprinter(secret).of(hash)
 }
@@ -106,7 +106,7 @@ type sharing struct {
 	usedFile *snapshot
 }
 
-// usedKey is a parsed key of the keyring. Its key has no tenant and no line.
+// usedKey is a parsed key of the keyring. Its key has no tenant, and no line number in a keys file.
 type usedKey struct {
 	key
 	tenantName string
@@ -167,7 +167,8 @@ func (sh *sharing) tenantOf(value string) (*Tenant, error) {
 	return r.importTenant(entry, false).tenant, r.err()
 }
 
-// openSalt returns a stand-in for a salt that was stored under another hash key. The tenant then
+// openSalt decrypts a salt. It returns a stand-in if the salt was encrypted with another
+// --hash-key-file. The tenant then
 // still has a cache of its own.
 func (sh *sharing) openSalt(sealed string) string {
 	raw, _ := base64.RawStdEncoding.DecodeString(sealed) // an invalid one fails to decrypt
@@ -178,9 +179,9 @@ func (sh *sharing) openSalt(sealed string) string {
 	return string(salt)
 }
 
-// Use makes requests use a result of keyring.Replica.TakeChanges. It leaves out a tenant or a key
-// that it can't read, such as one with a field of a later release, and the error names those. A key
-// whose tenant is missing does not work. Calls must not overlap.
+// Use applies a result of keyring.Replica.TakeChanges to all later requests. It leaves out a tenant
+// or a key that it can't read, such as one with a field of a later release, and the error names
+// those. A key whose tenant is missing does not work. Calls must not overlap.
 func (d *Directory) Use(c keyring.Contents) error {
 	sh, before, file := d.shared, d.snapshot.Load(), d.file.Load()
 	byName, faults := sh.readTenants(c.Tenants)
@@ -312,8 +313,8 @@ func inFileOrder(byName map[string]*Tenant, file *snapshot, anonymous *Tenant) (
 	return list
 }
 
-// useShared is use for tenants that may come from other nodes. It logs which keys have begun or
-// ceased to work.
+// useShared activates a snapshot with tenants that may come from other nodes. It logs which keys
+// have begun or ceased to work.
 func (d *Directory) useShared(s *snapshot) {
 	before := d.use(s)
 	if before.keys == nil { // the node is starting

@@ -173,7 +173,7 @@ func (m *Map) extendPiece(g *merger, chain []uint64, known, lo, hi int) bool {
 	m.makeRoom(max(0, hi-max(lo, known)), uint32(g.now), nil)
 	if g.setParent(0, 0); lo > 0 {
 		m.enterBlock(g, m.lookup(chain[lo-1]))
-		g.gap = g.gap && lo <= known // else the next piece closes it
+		g.gap = g.gap && lo <= known // otherwise the next call adds the missing parent
 	}
 	at := m.newestPosition(g.in, g.deadline)
 	var path [maxPiece]uint32
@@ -246,8 +246,7 @@ const (
 	// lazyDepth is the number of ancestors from which refreshing them costs more than a turn's new
 	// blocks do.
 	lazyDepth = 32
-	// lazyShare divides a location's expected lifetime to give the time for which a refresh may be
-	// left out.
+	// A refresh may be skipped for 1/lazyShare of a location's expected lifetime.
 	lazyShare = 32
 )
 

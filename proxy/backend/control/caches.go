@@ -19,16 +19,17 @@ type CacheEffect uint8
 // The effects.
 const (
 	KeepsCache CacheEffect = iota
-	// SparesConnector clears the engine's own cache, and leaves what a KV connector or a storage
-	// backend holds.
+	// SparesConnector clears the engine's own cache, but not an external KV store. vLLM reaches
+	// such a store through a KV connector, and SGLang calls it a storage backend.
 	SparesConnector
 	// ClearsCache clears the engine's own cache and a KV connector's.
 	ClearsCache
 	// ClearsTiers is ClearsCache, and the gateway also clears SGLang's storage backend, which no
 	// other command does.
 	ClearsTiers
-	// OutdatesCache is the effect of vLLM's updates, which clear nothing. The gateway clears the
-	// caches afterwards, unless the engine is paused: the pause's argument has then decided.
+	// OutdatesCache is the effect of vLLM's weight updates, which clear nothing. The gateway clears
+	// the caches afterwards, unless the engine is paused: the pause's clear_cache parameter has
+	// then decided whether to clear them.
 	OutdatesCache
 )
 
@@ -74,8 +75,8 @@ func flushCacheEffect(a Arguments) CacheEffect {
 	return SparesConnector
 }
 
-// vllmUpdateCacheEffect reads a parameter that only the gateway knows here. It is named like the
-// parameter of a pause.
+// vllmUpdateCacheEffect reads clear_cache, which vLLM ignores in a weight update and only the
+// gateway applies. A pause has a parameter of the same name.
 func vllmUpdateCacheEffect(a Arguments) CacheEffect {
 	if parseFlag(a.parameter("clear_cache"), true) {
 		return OutdatesCache

@@ -361,8 +361,8 @@ func (w *Scanner) takeEvent(data []byte) {
 }
 
 // takeOpening handles an event that may be the first output. vLLM sends a chat's role even if the
-// request has been aborted or its transfer has failed, and other engines before they have computed
-// the prompt.
+// request has been aborted or its KV cache transfer has failed. Other engines send the role before
+// they have computed the prompt.
 func (w *Scanner) takeOpening() {
 	f := &w.facts
 	w.hadProgress = w.hadProgress || w.signs.ReportsProgress && f.hasProgress
@@ -433,7 +433,7 @@ func (w *Scanner) errorTextOf(data []byte) []byte {
 // takeError records the text of an error event, or of one after it.
 func (w *Scanner) takeError(text []byte) {
 	w.Failed, w.complete = true, true
-	if !w.overlong { // the client has most of such an event
+	if !w.overlong { // most of an overlong event has already been sent
 		w.suspend()
 	}
 	if w.ErrorText == nil {

@@ -221,7 +221,7 @@ const (
 	minHold        = 0.001
 	minHoldSamples = 32
 	// minSizedHorizon is the minimum moment.horizon under --max-active auto, in seconds. There a tenant also returns
-	// slots when an estimate shrinks or an admission fails. Each such return looks like the end of a response, so
+	// slots when an estimate shrinks or an admitted request can't reserve a backend. Each such return looks like the end of a response, so
 	// usualHold can be far too short.
 	minSizedHorizon = 30.0
 )
@@ -311,7 +311,9 @@ func (l *List) Regroup(pool, group string, now time.Time) {
 // advance brings a group's sums up to now, and returns the values that its accounts need.
 func (l *List) advance(g *group, now time.Time) moment {
 	slots := float64(g.held + 1)
-	if g.isSized { // if prefill is scarce, few units are held between prompts, and debts must outlast that gap
+	if g.isSized {
+		// If prefill is the bottleneck, few units are held between two prompts. The recent peak keeps
+		// a tenant's overuse from being forgotten in that gap.
 		slots = max(slots, g.peakHeld)
 	}
 	at := moment{now: now, usualHold: g.usualHold, maxLead: slots * max(l.maxWait, minMemory).Seconds()}

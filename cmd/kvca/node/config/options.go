@@ -435,8 +435,8 @@ func FormatMaxActive(n int) string {
 	return strconv.Itoa(n)
 }
 
-// maxActive has no default value, because nodes pass values on to each other, and release 0.14.0
-// would reject a new word.
+// maxActive has no default value, because nodes send their values to each other. Release 0.14.0
+// accepts only a number or "auto", and neither describes the default.
 func (o *Option) maxActive(to *setup.Config) *Option {
 	return o.value("N|auto", func(text string) (err error) {
 		to.MaxActive, err = ParseMaxActive(text)
@@ -476,8 +476,8 @@ const (
 	autoLowPriorityWait = 5 * time.Minute
 )
 
-// queueWait reads one wait for all requests, or "auto" for waits that depend on priority and by the
-// kind of request.
+// queueWait reads one wait for all requests, or "auto" for waits that depend on a request's
+// priority and kind.
 func (o *Option) queueWait(to *queue.Config) *Option {
 	setWait := store(&to.MaxWait, durationBetween(time.Millisecond, tenant.MaxQueueWait))
 	return formatted(o, &to.MaxWait).value("DURATION", func(text string) error {
