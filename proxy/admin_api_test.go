@@ -84,7 +84,7 @@ func TestStatusHasTheNamesThatScriptsRelyOn(t *testing.T) {
 	})
 }
 
-func TestExplainTellsWhyWithoutSideEffects(t *testing.T) {
+func TestExplainGivesReasonsWithoutSideEffects(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 3)
 		first := g.post("/v1/chat/completions", chat(long(1, 3000)))
@@ -118,7 +118,7 @@ func TestExplainTellsWhyWithoutSideEffects(t *testing.T) {
 	})
 }
 
-func TestBackendsAreAddedDrainedAndRemovedWhileItRuns(t *testing.T) {
+func TestBackendsAreAddedDrainedAndRemovedAtRuntime(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		extra := g.addEngine("late", "m2")
@@ -164,7 +164,7 @@ func TestBackendsAreAddedDrainedAndRemovedWhileItRuns(t *testing.T) {
 	})
 }
 
-func TestBackendsWithIDsThatAreNoneAreNotAdded(t *testing.T) {
+func TestBackendsWithInvalidIDsAreNotAdded(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		for _, id := range []string{"*", "a b", "a/b", "gpu\\u202e1", "a\\n", strings.Repeat("x", 129)} {
@@ -200,7 +200,7 @@ func TestHealthReadinessAndTheOtherPaths(t *testing.T) {
 	})
 }
 
-// What `promtool check metrics` checks, by the same library.
+// This runs the same lint library as `promtool check metrics`.
 func TestMetricsAreClean(t *testing.T) {
 	g := newRig(t, 2, onLoopback)
 	g.expect(200, "/v1/chat/completions", chat(long(1, 2000)))
@@ -245,7 +245,7 @@ func TestMetricsAreClean(t *testing.T) {
 	}
 }
 
-func TestPagesOfOtherSitesTakeNoProfiles(t *testing.T) {
+func TestCrossSitePagesCannotStartProfiles(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		for site, want := range map[string]int{"cross-site": 403, "same-site": 403, "same-origin": 200, "none": 200, "": 200} {
@@ -267,7 +267,7 @@ func TestPagesOfOtherSitesTakeNoProfiles(t *testing.T) {
 	})
 }
 
-// pair stands for a cluster of two nodes.
+// pair is a fake cluster of two nodes.
 type pair struct {
 	ready   atomic.Bool
 	drained []string
@@ -312,7 +312,7 @@ func (p *pair) Status() state.ClusterStatus {
 	}
 }
 
-// inPair gives the rig's gateway an admin API that is in a pair.
+// inPair restarts the rig's admin API as a member of a fake two-node cluster.
 func inPair(g *rig) *pair {
 	p := new(pair)
 	p.ready.Store(true)
@@ -372,7 +372,7 @@ func TestMetricsSayWhatTheClusterKnowsOfBackends(t *testing.T) {
 	})
 }
 
-func TestNodeIsReadyWhenItKnowsWhatItsPeersKnow(t *testing.T) {
+func TestNodeIsReadyOnlyAfterSyncingWithPeers(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		p := inPair(g)
@@ -386,7 +386,7 @@ func TestNodeIsReadyWhenItKnowsWhatItsPeersKnow(t *testing.T) {
 	})
 }
 
-func TestPeersAreToldOfDrains(t *testing.T) {
+func TestPeersAreNotifiedOfDrains(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		p := inPair(g)
@@ -399,7 +399,7 @@ func TestPeersAreToldOfDrains(t *testing.T) {
 	})
 }
 
-func TestPeersAreToldOfAddedAndRemovedBackends(t *testing.T) {
+func TestPeersAreNotifiedOfAddedAndRemovedBackends(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		p := inPair(g)
@@ -421,7 +421,7 @@ func TestPeersAreToldOfAddedAndRemovedBackends(t *testing.T) {
 	})
 }
 
-func TestABackendThatPeersCannotBeToldOfIsNotAdded(t *testing.T) {
+func TestBackendThatCannotBeSharedWithPeersIsNotAdded(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		inPair(g).refuse = errors.New("too long for them")
@@ -473,7 +473,7 @@ func TestAReaderCannotExplainWithATenantsSalt(t *testing.T) {
 	}, withSomeTenants(nil))
 }
 
-// openOperatorPorts serves the hosts admin and trusted.
+// openOperatorPorts serves the admin API at http://admin and the trusted API at http://trusted.
 func (f *rig) openOperatorPorts() {
 	f.serve(f.listen("admin"), &http.Server{Handler: NewAdmin(AdminConfig{Proxy: f.proxy, Map: f.blocks, Ledger: f.ledger, Gatherer: f.registry})})
 	f.serve(f.listen("trusted"), &http.Server{Handler: f.proxy.Trusted()})
@@ -565,7 +565,7 @@ func TestServerInfoHasTheEnginesSettingsWithoutItsKeys(t *testing.T) {
 	})
 }
 
-func TestCommandReachesEveryEngineAndVoidsItsCache(t *testing.T) {
+func TestCommandReachesEveryEngineAndInvalidatesItsCache(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, target := range []string{"admin/flush_cache", "trusted/reset_prefix_cache", "gateway/update_weights_from_disk"} {
 		for name, c := range map[string]struct {
@@ -594,7 +594,8 @@ func TestCommandReachesEveryEngineAndVoidsItsCache(t *testing.T) {
 				if r.has(c.status, "host-") == (target[0] == 'g') || r.has(c.status, "Bearer") == (target[0] == 'a') {
 					f.Errorf("want addresses for operators only, and no admin token at engines: %v", r)
 				}
-				f.want(f.command("/forget_weight_update"), 200) // or an engine that has failed an update gets no requests
+				// Without this, an engine that has failed an update would get no requests.
+				f.want(f.command("/forget_weight_update"), 200)
 				f.must(f.pool.Undrain("host-b"))
 				explained := f.request("POST", "http://admin/explain", chat(long(1, 3000), "a", "b"))
 				if explained.has(200, `"reason": "hit"`) != c.kept {
@@ -624,7 +625,7 @@ func TestCommandStaysWithinItsModel(t *testing.T) {
 	}))
 }
 
-// slowRemoval frees a slot only when it is told to.
+// slowRemoval is a router that frees a removed backend's slot only when goOn lets it.
 type slowRemoval struct {
 	*router.Router
 	goOn  chan struct{}

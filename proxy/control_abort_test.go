@@ -23,7 +23,7 @@ func withAbortPaths(c *rigConfig) {
 	c.Paths = []string{"/abort_request", "/abort_requests", "/inference/v1/abort_requests", "/pause", "/pause_generation"}
 }
 
-func TestAbortEndsTheWaitersThatItNames(t *testing.T) {
+func TestAbortEndsOnlyTheMatchingQueuedRequests(t *testing.T) {
 	longtest.SkipIfShort(t)
 	waiters := []string{`"rid":"one"`, `"request_id":"two"`, `"rid":["three","x"]`}
 	for name, c := range map[string]struct{ target, body, ends string }{
@@ -81,7 +81,7 @@ func TestAbortedRequestIsNotRetried(t *testing.T) {
 	}, with(withAbortPaths))
 }
 
-func TestAbortNeedsNoPeerWhileAutoHoldsNothing(t *testing.T) {
+func TestAbortNeedsNoPeerWhileAutoAdmissionQueuesNothing(t *testing.T) {
 	inVirtualFleet(t, "", func(f *rig) {
 		f.add("a", chatAnswer).route("/abort_request", status(200))
 		f.want(f.ask("/abort_request", `{"abort_all":true}`), 200)
@@ -91,7 +91,7 @@ func TestAbortNeedsNoPeerWhileAutoHoldsNothing(t *testing.T) {
 	}))
 }
 
-func TestAbortFailsWhileAPeerMayHoldWaiters(t *testing.T) {
+func TestAbortFailsWhileAPeerMayHaveQueuedRequests(t *testing.T) {
 	var sent []byte
 	inVirtualFleet(t, "silent peer", func(f *rig) {
 		f.add("a", delayed(answerTime, chatAnswer)).route("/abort_request", status(200))
@@ -113,7 +113,7 @@ func TestAbortFailsWhileAPeerMayHoldWaiters(t *testing.T) {
 	}))
 }
 
-func TestAbortBetweenTheLegsEndsASplitRequest(t *testing.T) {
+func TestAbortBetweenPrefillAndDecodeEndsTheRequest(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newSplitRig(t, engine.NIXLPull, "p0 d0")
 		g.fail([]fault{func(w http.ResponseWriter, r *http.Request, e http.Handler) {
@@ -185,7 +185,7 @@ func TestAbortWaitsForAnEngineThatEndsItsRequestsOneByOne(t *testing.T) {
 	}, with(withAbortPaths))
 }
 
-func TestAbortThatNoEngineTakesEndsNoRunningRequest(t *testing.T) {
+func TestAbortThatNoEngineAcceptsEndsNoRunningRequest(t *testing.T) {
 	inVirtualFleet(t, "", func(f *rig) {
 		f.add("a", delayed(time.Minute, chatAnswer)).route("/abort_requests", status(404))
 		done := f.begin(chatPath, chat("hi"))
@@ -200,7 +200,7 @@ func TestAbortFailsWhileAPeerRunsItsRequests(t *testing.T) {
 		f.add("a", staysSilent).route("/abort_requests", status(200))
 		f.want(f.ask("/abort_requests", `{}`), 502, "still run")
 		done := f.begin(chatPath, chat("hi"))
-		for _, message := range messages { // as the peer gets them
+		for _, message := range messages { // deliver them as a peer would receive them
 			f.proxy.HandleAbort(message)
 			time.Sleep(50 * time.Millisecond)
 		}
@@ -240,7 +240,7 @@ func TestEngineKnowsARequestByTheIDInItsBody(t *testing.T) {
 	})
 }
 
-func TestClientThatMayNotSteerEnginesChoosesNoID(t *testing.T) {
+func TestClientWithoutSteeringRightsCannotChooseARequestID(t *testing.T) {
 	inVirtualFleet(t, "", func(f *rig) {
 		f.add("a", func(w http.ResponseWriter, r *http.Request) { answersJSON(saying(r.Header.Get("X-Request-Id")))(w, r) })
 		if r := f.ask(chatPath, withBodyID("ep-1", chat("hi"))); !r.has(200, `"`+r.header.Get("X-Request-Id")+"-") {
@@ -301,7 +301,7 @@ func TestAbortByIDGivesThePartialAnswer(t *testing.T) {
 
 func withTwoConnections(_ *rigConfig, _ *router.Config, pool *poolConfig) { pool.MaxConns = 2 }
 
-// runsUntil answers when ended is closed.
+// runsUntil returns a handler that responds only after ended is closed.
 func runsUntil(ended chan struct{}) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)
@@ -313,7 +313,7 @@ func runsUntil(ended chan struct{}) http.HandlerFunc {
 	}
 }
 
-func TestAbortPassesAndEndsTheRequestsThatWaitForAConnection(t *testing.T) {
+func TestAbortBypassesAndEndsRequestsWaitingForAConnection(t *testing.T) {
 	for _, scheme := range []string{"http", "https"} {
 		inVirtualFleet(t, scheme, func(f *rig) {
 			f.scheme = scheme
@@ -339,7 +339,7 @@ func TestAbortPassesAndEndsTheRequestsThatWaitForAConnection(t *testing.T) {
 	}
 }
 
-func TestCancelOfAResponsePassesTheLimitOnConnections(t *testing.T) {
+func TestResponseCancelBypassesTheConnectionLimit(t *testing.T) {
 	inVirtualFleet(t, "", func(f *rig) {
 		cancelled := make(chan struct{})
 		e := f.add("a", runsUntil(cancelled))

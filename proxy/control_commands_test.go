@@ -13,7 +13,7 @@ import (
 	"kvca/proxy/backend/control"
 )
 
-func TestCommandNamesTheEnginesThatOnlyPeersHave(t *testing.T) {
+func TestCommandReportsEnginesThatOnlyPeersHave(t *testing.T) {
 	longtest.SkipIfShort(t)
 	const weights, flush = "/update_weights_from_disk", "/flush_cache"
 	far := control.PeerBackend{Node: "gw-2", ID: "far", URL: "http://far"}
@@ -37,7 +37,9 @@ func TestCommandNamesTheEnginesThatOnlyPeersHave(t *testing.T) {
 		viaHTTPAndPicker(t, name, func(f *rig) {
 			f.openOperatorPorts()
 			own := f.add("a", chatAnswer)
-			client := f.http // which reaches only the data plane, if there is one
+			// Behind a data plane, the rig's client cannot reach the admin API, so use another
+			// client.
+			client := f.http
 			f.http = &http.Client{Transport: &http.Transport{DialContext: f.dialFrom("client"), DisableKeepAlives: true}}
 			f.want(f.request("POST", "http://admin"+c.target, "{}"), c.status, c.word)
 			f.http = client
@@ -54,7 +56,7 @@ func TestCommandNamesTheEnginesThatOnlyPeersHave(t *testing.T) {
 	}
 }
 
-func TestCommandForAModelNamesEnginesWhoseModelsAreUnknown(t *testing.T) {
+func TestCommandForAModelReportsEnginesWithUnknownModels(t *testing.T) {
 	for name, c := range map[string]struct {
 		path   string
 		answer http.HandlerFunc
@@ -125,7 +127,7 @@ func TestTenantLoadsAndUnloadsOnlyItsOwnAdapters(t *testing.T) {
 	}
 }
 
-func TestCommandVoidsTheCacheOnlyIfItsArgumentsClearIt(t *testing.T) {
+func TestCommandInvalidatesTheCacheOnlyIfItsArgumentsClearIt(t *testing.T) {
 	inVirtualFleet(t, "two engines", func(f *rig) {
 		f.openOperatorPorts()
 		plain := f.add("plain", answersJSON("{}"))
@@ -191,7 +193,7 @@ func TestNewWeightsKeepTheCacheOnlyDuringAPause(t *testing.T) {
 	}
 }
 
-func TestCommandFailsIfOneEngineReportsAFailureUnder200(t *testing.T) {
+func TestCommandFailsIfOneEngineReportsFailureWithStatus200(t *testing.T) {
 	for name, answer := range map[string]string{
 		"other weights":   `{"message":"Weight update finished","match":false,"mismatches":["lm_head"]}`,
 		"in a long reply": `{"success":false,"message":"` + strings.Repeat("x", 20<<10) + `"}`,
@@ -205,7 +207,7 @@ func TestCommandFailsIfOneEngineReportsAFailureUnder200(t *testing.T) {
 	}
 }
 
-// commandLog has the commands that an engine has got, in order.
+// commandLog records the commands that an engine has received, in order.
 type commandLog struct {
 	mu      sync.Mutex
 	targets []string
@@ -219,7 +221,8 @@ func (l *commandLog) take() string {
 	return targets
 }
 
-// addCommanded adds an engine that has only its own kind's flush.
+// addCommanded adds an engine that serves only the cache flush path of its own type, vLLM or
+// SGLang.
 func (f *rig) addCommanded(id, owner, serverInfo string, log *commandLog) *virtualEngine {
 	e := f.start(id, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == map[string]string{"vllm": "/flush_cache", "sglang": "/reset_prefix_cache"}[owner] {
@@ -240,7 +243,7 @@ func (f *rig) addCommanded(id, owner, serverInfo string, log *commandLog) *virtu
 	return e
 }
 
-func TestFlushesAndUpdatesClearTheTiers(t *testing.T) {
+func TestFlushesAndUpdatesClearOffloadedCaches(t *testing.T) {
 	const (
 		storage = "/hicache/storage-backend/clear"
 		resets  = " /reset_encoder_cache /reset_prefix_cache?reset_external=true&reset_running_requests=true"
@@ -368,7 +371,7 @@ func TestUnloadedAdapterIsUnknown(t *testing.T) {
 	}
 }
 
-func TestAnAdapterGoesToNoPathThatIgnoresIt(t *testing.T) {
+func TestAdapterRequestIsNotSentToAPathThatIgnoresAdapters(t *testing.T) {
 	cards := func(owner, adapter string) string {
 		return fmt.Sprintf(`{"id":"m","owned_by":%[1]q},{"id":%q,"parent":"m","owned_by":%[1]q}`, owner, adapter)
 	}

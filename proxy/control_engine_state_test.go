@@ -19,7 +19,8 @@ import (
 	"kvca/proxy/status/finding"
 )
 
-// statefulEngine takes adapters and weights as vLLM or SGLang does, and loses them when it restarts.
+// statefulEngine accepts adapters and weight updates as vLLM or SGLang does, and loses them when it
+// restarts.
 type statefulEngine struct {
 	*virtualEngine
 	owner string
@@ -30,7 +31,7 @@ type statefulEngine struct {
 }
 
 type engineProcess struct {
-	start          time.Time // by the engine's clock; zero if its metrics don't tell
+	start          time.Time // by the engine's clock; zero if its metrics omit it
 	files, version string
 	adapters       map[string]string
 	tokens         int
@@ -46,7 +47,8 @@ func freshProcess() engineProcess {
 	return engineProcess{start: time.Now(), files: "m", version: "default", adapters: map[string]string{}, tokens: 1}
 }
 
-// restart takes half a minute. startLine may be nil.
+// restart keeps the engine down for 30 s. startLine, if not nil, applies the effect of command-line
+// flags to the new process.
 func (e *statefulEngine) restart(startLine func(*engineProcess)) {
 	e.change(func(*engineProcess) { e.down = true })
 	time.Sleep(30 * time.Second)
@@ -143,7 +145,8 @@ func (d *diagnosed) order(path, body string) reply {
 	return d.request("POST", "http://admin"+path, body)
 }
 
-// wantLosses waits for two checks. Each loss is a kind and a backend.
+// wantLosses waits for two checks, and then compares the reported state losses with want. Each loss
+// is written as "KIND BACKEND".
 func (d *diagnosed) wantLosses(want ...string) {
 	d.Helper()
 	time.Sleep(3 * diagnoseEvery)
@@ -165,7 +168,7 @@ const (
 func withSQL(p *engineProcess)    { p.adapters["sql"] = "/adapters/sql/" }
 func withoutSQL(p *engineProcess) { delete(p.adapters, "sql") }
 
-func TestLostAdapterIsFoundUntilItIsRepaired(t *testing.T) {
+func TestLostAdapterIsReportedUntilItIsRepaired(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, repair := range map[string]func(d *diagnosed, a, b *statefulEngine){
 		"loaded again": func(d *diagnosed, _, _ *statefulEngine) {
@@ -208,9 +211,9 @@ func TestLostAdapterIsFoundUntilItIsRepaired(t *testing.T) {
 	}
 }
 
-func TestNewEngineLacksTheStateOfItsModelOnly(t *testing.T) {
+func TestNewEngineIsCheckedOnlyAgainstUpdatesOfItsOwnModel(t *testing.T) {
 	inStatefulFleet(t, "replaced", "vllm", func(d *diagnosed, _, _ *statefulEngine) {
-		loading := freshProcess() // it starts before the commands, and joins after them
+		loading := freshProcess() // starts before the commands, joins the pool after them
 		d.want(d.order(loadPath, sqlAdapter), 200)
 		d.want(d.order("/update_weights", "{}"), 200)
 		d.must(d.pool.Remove("a"))
@@ -222,7 +225,7 @@ func TestNewEngineLacksTheStateOfItsModelOnly(t *testing.T) {
 	})
 }
 
-func TestAdapterThatAnEngineNeverListsIsNoLoss(t *testing.T) {
+func TestAdapterThatAnEngineNeverListsIsNotReportedLost(t *testing.T) {
 	inStatefulFleet(t, "behind a proxy", "vllm", func(d *diagnosed, a, b *statefulEngine) {
 		a.route(loadPath, status(200))
 		b.route(loadPath, status(200))
@@ -231,12 +234,12 @@ func TestAdapterThatAnEngineNeverListsIsNoLoss(t *testing.T) {
 	})
 }
 
-func TestAdapterLostInAnUnnoticedRestartIsNoUnload(t *testing.T) {
+func TestAdapterLostInAnUnnoticedRestartIsNotMistakenForAnUnload(t *testing.T) {
 	inStatefulFleet(t, "no sign", "vllm", func(d *diagnosed, a, b *statefulEngine) {
 		d.want(d.order(loadPath, sqlAdapter), 200)
 		time.Sleep(time.Minute)
-		b.change(func(p *engineProcess) { *p = freshProcess() })    // no outage
-		a.restart(func(p *engineProcess) { p.start = time.Time{} }) // no sign in its metrics
+		b.change(func(p *engineProcess) { *p = freshProcess() })    // restarts without an outage
+		a.restart(func(p *engineProcess) { p.start = time.Time{} }) // its metrics hide the restart
 		time.Sleep(2 * time.Minute)
 		d.wantLosses("lost_adapter a", "lost_adapter b")
 	})
@@ -256,7 +259,7 @@ func TestAdapterUnloadedAtOneEngineIsStillLostAtTheOther(t *testing.T) {
 	})
 }
 
-func TestStaleListShowsNoLostAdapter(t *testing.T) {
+func TestStaleModelListDoesNotReportALostAdapter(t *testing.T) {
 	inStatefulFleet(t, "it fails", "vllm", func(d *diagnosed, _, b *statefulEngine) {
 		b.route("/v1/models", status(500))
 		d.want(d.order(loadPath, sqlAdapter), 200)
@@ -276,7 +279,7 @@ func TestLoadFailsWhereTheEngineMayHoldOtherFiles(t *testing.T) {
 	})
 }
 
-func TestLostWeightsAreFoundUntilTheyAreRepaired(t *testing.T) {
+func TestLostWeightsAreReportedUntilTheyAreRepaired(t *testing.T) {
 	longtest.SkipIfShort(t)
 	update := func(d *diagnosed) {
 		d.want(d.order("/update_weight_version", `{"new_version":"v4"}`), 200)
@@ -313,7 +316,7 @@ func TestLostWeightsAreFoundUntilTheyAreRepaired(t *testing.T) {
 	}
 }
 
-func TestLostWeightsAreFoundWhateverTheEnginesClock(t *testing.T) {
+func TestLostWeightsAreDetectedDespiteClockSkew(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, clock := range map[string]func(*engineProcess){
 		"ahead":  func(p *engineProcess) { p.start = p.start.Add(time.Hour) },
@@ -336,7 +339,7 @@ func TestLostWeightsAreFoundWhateverTheEnginesClock(t *testing.T) {
 	}
 }
 
-func TestLostWeightsAreFoundByCountersThatFall(t *testing.T) {
+func TestLostWeightsAreDetectedByCounterResets(t *testing.T) {
 	inStatefulFleet(t, "no outage", "vllm", func(d *diagnosed, _, _ *statefulEngine) {
 		c := d.addStateful("c", "vllm", engineProcess{tokens: 100})
 		d.want(d.order("/update_weights", "{}"), 200)
@@ -372,7 +375,8 @@ func TestLostStateIsFoundWhenUpdatesRenameTheModel(t *testing.T) {
 	})
 }
 
-// wantServing checks which engines are not kept out of service for their weights.
+// wantServing checks that only the given engines are in service, as far as their weights are
+// concerned.
 func (d *diagnosed) wantServing(want ...string) {
 	d.Helper()
 	var got []string
@@ -392,7 +396,7 @@ func (d *diagnosed) chatWith(model string) reply {
 
 const versionFive = `{"weight_version":"v5"}`
 
-func TestRestartedEngineAnswersNothingFromOldWeights(t *testing.T) {
+func TestRestartedEngineServesNoRequestWithOldWeights(t *testing.T) {
 	for _, owner := range []string{"vllm", "sglang"} {
 		inStatefulFleet(t, "the last engine", owner, func(d *diagnosed, a, b *statefulEngine) {
 			d.must(d.pool.Remove("a"))
@@ -417,7 +421,7 @@ func TestRestartedEngineAnswersNothingFromOldWeights(t *testing.T) {
 	}
 }
 
-func TestAddedEngineIsJudgedBeforeItsFirstRequest(t *testing.T) {
+func TestAddedEnginesWeightsAreCheckedBeforeItsFirstRequest(t *testing.T) {
 	for version, status := range map[string]int{"default": 503, "v5": 200} {
 		inStatefulFleet(t, version, "vllm", func(d *diagnosed, _, _ *statefulEngine) {
 			d.want(d.order("/update_weights", versionFive), 200)

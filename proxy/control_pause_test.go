@@ -16,11 +16,12 @@ import (
 	"kvca/proxy/request/local"
 )
 
-// updateTime is how long a weight update occupies an engine: four times the default of --lost-after.
+// updateTime is how long a weight update occupies an engine: four times the default of
+// --lost-after.
 const updateTime = 3 * time.Minute
 
-// takeCommands has the engine obey pauses and updates. Its core does one thing at a time, so it says whether
-// it is paused only between updates.
+// takeCommands makes the engine obey pause and update commands. The engine core does one thing at a
+// time, so it reports whether it is paused only between updates.
 func (s *scheduler) takeCommands() (update http.HandlerFunc) {
 	var busy atomic.Bool
 	update = func(http.ResponseWriter, *http.Request) {
@@ -49,7 +50,8 @@ func (f *rig) command(path string) reply {
 	return operator.request(http.MethodPost, "http://admin"+path, "{}")
 }
 
-// beginStream returns when the engine has sent a stream's first token. The rest needs its scheduler.
+// beginStream starts a stream and returns when the engine has sent the first token. The rest of the
+// stream arrives only while the scheduler runs.
 func (f *rig) beginStream(s *scheduler) <-chan reply {
 	api := streamAPIs["chat"]
 	s.answer(api.sends(api.token, delayed(time.Second, s.scheduled(api.sends(api.ending, nil)))))
@@ -125,7 +127,7 @@ func TestUpdateOfSGLangGetsNoTestRequest(t *testing.T) {
 	})
 }
 
-func TestHangIsFoundAfterACommand(t *testing.T) {
+func TestHangIsDetectedAfterACommand(t *testing.T) {
 	for name, commands := range map[string][]string{"a pause that is over": {"/pause?mode=keep", "/resume"}, "a pause that fails": {"/pause"}} {
 		inVirtualFleet(t, name, func(f *rig) {
 			f.openOperatorPorts()
@@ -146,7 +148,7 @@ func TestHangIsFoundAfterACommand(t *testing.T) {
 	}
 }
 
-func TestPauseReleasesNoHeldSession(t *testing.T) {
+func TestPauseDoesNotReleaseQueuedSessions(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inFullCache(t, "paused", 1<<20, func(c *fullCache) {
 		c.engine.route("/v1/models", answersJSON(`{"data":[{"id":"m","owned_by":"vllm"}]}`))
@@ -165,7 +167,7 @@ func TestPauseReleasesNoHeldSession(t *testing.T) {
 	})
 }
 
-// sendsComments is an API server that writes a comment on an idle stream each second, in two pieces.
+// sendsComments writes an SSE comment on an idle stream every second, in two pieces.
 func sendsComments(w http.ResponseWriter, r *http.Request) {
 	for r.Context().Err() == nil {
 		for _, piece := range []string{": keep", "-alive\n\n"} {
@@ -176,7 +178,7 @@ func sendsComments(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func TestKeepAliveCommentsHideNoHang(t *testing.T) {
+func TestKeepAliveCommentsDoNotHideAHang(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	for name, c := range map[string]struct {
@@ -198,7 +200,7 @@ func TestKeepAliveCommentsHideNoHang(t *testing.T) {
 	}
 }
 
-func TestFullQueueHidesNoHang(t *testing.T) {
+func TestFullQueueDoesNotHideAHang(t *testing.T) {
 	const busy = "The engine is currently busy. Please try again later."
 	api := streamAPIs["chat"]
 	inVirtualFleet(t, "vllm", func(f *rig) {
@@ -221,7 +223,7 @@ func TestFullQueueHidesNoHang(t *testing.T) {
 
 const pausedText = "Generation is paused. Please retry after it resumes."
 
-func TestRefusalInsideAStreamMovesOn(t *testing.T) {
+func TestErrorEventBeforeOutputIsRetriedElsewhere(t *testing.T) {
 	for name, c := range map[string]struct {
 		api     string
 		code    int
@@ -253,7 +255,7 @@ func TestRefusalInsideAStreamMovesOn(t *testing.T) {
 	}
 }
 
-func TestEngineThatRefusesAsPausedIsAsked(t *testing.T) {
+func TestPausedErrorTriggersACheckOfThePauseState(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	for _, reason := range []string{"paused", ""} {
@@ -271,7 +273,7 @@ func TestEngineThatRefusesAsPausedIsAsked(t *testing.T) {
 	}
 }
 
-func TestResumeAnswersWhenAllNodesFindTheEngineInService(t *testing.T) {
+func TestResumeReturnsWhenAllNodesSeeTheEngineInService(t *testing.T) {
 	var peerKnows time.Time
 	var message []byte
 	inVirtualFleet(t, "", func(f *rig) {
@@ -282,9 +284,9 @@ func TestResumeAnswersWhenAllNodesFindTheEngineInService(t *testing.T) {
 		if r := f.command("/resume"); r.status != 200 || r.took < time.Second || r.took >= local.MaxResumeWait {
 			f.Errorf("%v, want it when the peer knows", r)
 		}
-		f.pool.Get("a").SetPeersEffect(health.Pauses) // this node as the peer
+		f.pool.Get("a").SetPeersEffect(health.Pauses) // this node now acts as the peer
 		knew := f.proxy.HandleAbort(message)
-		time.Sleep(700 * time.Millisecond) // an idle backend is checked on a beat of 0.5 s
+		time.Sleep(700 * time.Millisecond) // an idle backend is checked every 0.5 s
 		if knew || !f.proxy.HandleAbort(message) {
 			f.Errorf("a peer confirms at once: %t; want it to confirm after its check", knew)
 		}
@@ -298,8 +300,9 @@ func TestResumeAnswersWhenAllNodesFindTheEngineInService(t *testing.T) {
 	}))
 }
 
-// The trainer pauses the engine directly, and the engine's core answers only between two parts of the update.
-func TestEngineThatSaysLateThatItIsPausedKeepsItsStreams(t *testing.T) {
+// The trainer pauses the engine directly, and the engine core answers /is_paused only between two
+// parts of the update.
+func TestEngineThatReportsItsPauseLateKeepsItsStreams(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, c := range map[string]struct {
 		part      time.Duration
@@ -337,7 +340,7 @@ func TestEngineThatSaysLateThatItIsPausedKeepsItsStreams(t *testing.T) {
 	}
 }
 
-// Without /ready, a pause can't be told from a hang.
+// Without /ready, the gateway cannot distinguish a pause from a hang.
 func TestStoppedSGLangWithoutReadyKeepsItsRequestsAndGetsNoMore(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inVirtualFleet(t, "plain health", func(f *rig) {

@@ -29,7 +29,7 @@ import (
 	"kvca/router/reserve"
 )
 
-func TestASplitRequestGetsTheDecodeEnginesAnswer(t *testing.T) {
+func TestSplitRequestGetsTheDecodeEnginesResponse(t *testing.T) {
 	longtest.SkipIfShort(t)
 	bodies := map[string]string{
 		chatPath:          `"max_completion_tokens":5,"min_tokens":2,"messages":[{"role":"user","content":%q}]`,
@@ -64,7 +64,7 @@ func TestASplitRequestGetsTheDecodeEnginesAnswer(t *testing.T) {
 	}
 }
 
-func TestEachFailureOfAVLLMPairHasItsAnswer(t *testing.T) {
+func TestEachFailureOfAVLLMPairGivesTheExpectedResponse(t *testing.T) {
 	longtest.SkipIfShort(t)
 	t.Parallel()
 	quotes := func(w http.ResponseWriter, r *http.Request, _ http.Handler) { w.WriteHeader(400); io.Copy(w, r.Body) }
@@ -108,13 +108,13 @@ func TestEachFailureOfAVLLMPairHasItsAnswer(t *testing.T) {
 	}
 }
 
-// reserved returns the decode engine that has a request booked.
+// reserved returns the ID of the decode engine that holds a reservation.
 func (g *splitRig) reserved() string {
 	all := g.pool.All()
 	return all[slices.IndexFunc(all, func(b *fleet.Backend) bool { return b.ID[0] == 'd' && g.ledger.Load(b.Number).Active > 0 })].ID
 }
 
-func TestParametersThatReachedNoEngineGoToTheNext(t *testing.T) {
+func TestUndeliveredTransferParamsGoToTheNextDecodeEngine(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newSplitRig(t, engine.NIXLPush, "p0 d0 d1")
 		g.fail([]fault{rewrites(func(s string) string { g.kill(g.reserved()); return s })}, nil)
@@ -125,10 +125,10 @@ func TestParametersThatReachedNoEngineGoToTheNext(t *testing.T) {
 	})
 }
 
-func TestALegIsNotSentAgainOnAFreshConnection(t *testing.T) {
+func TestPrefillAndDecodeRequestsAreNotResentOnANewConnection(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newSplitRig(t, engine.NIXLPull, "p0 d0 d1")
-		for range 3 { // the second and third go where the first has left a connection
+		for range 3 { // requests 2 and 3 reuse the connections of request 1
 			g.fail(nil, nil)
 			g.expect(200, chatPath, splitChat(1, false), "X-Reuse", "1")
 		}
@@ -141,13 +141,13 @@ func TestALegIsNotSentAgainOnAFreshConnection(t *testing.T) {
 	})
 }
 
-func TestParametersDoNotWaitForAConnectionBeyondTheLease(t *testing.T) {
+func TestTransferParamsDoNotWaitForAConnectionPastTheirLease(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newSplitRig(t, engine.NIXLPull, "p0 d0", withLease(1500*time.Millisecond), func(_ *rigConfig, _ *router.Config, pc *poolConfig) { pc.MaxConns = 1 })
 		busy, done := make(chan struct{}), make(chan struct{})
 		g.fail(nil, []fault{func(w http.ResponseWriter, r *http.Request, e http.Handler) {
 			close(busy)
-			slowBy(2*time.Second)(w, r, e) // an answer may take longer than the lease
+			slowBy(2*time.Second)(w, r, e) // the response may outlast the KV lease
 		}})
 		go func() { defer close(done); g.expect(200, chatPath, splitChat(1, false)) }()
 		<-busy
@@ -162,7 +162,7 @@ func TestParametersDoNotWaitForAConnectionBeyondTheLease(t *testing.T) {
 	})
 }
 
-func TestAnSGLangPairIsSentAgainAsAWhole(t *testing.T) {
+func TestSGLangRetryResendsBothPrefillAndDecode(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, c := range map[string]struct {
 		prefill, decode []fault
@@ -195,7 +195,8 @@ func TestAnSGLangPairIsSentAgainAsAWhole(t *testing.T) {
 	}
 }
 
-// randomFaults draws what happens to the first three requests at one side, and counts the failures.
+// randomFaults draws faults for the first three requests to one role, prefill or decode. It also
+// returns how many of these requests will fail.
 func randomFaults(r *rand.Rand) (list []fault, failures int) {
 	for range 3 {
 		bad := []fault{refuses(429), refuses(500), refuses(503), breaks, breaksAfter(0), breaksAfter(r.Float64()), failsInStream}
@@ -229,8 +230,8 @@ func TestSplitRequestsSurviveRandomFailures(t *testing.T) {
 	}
 }
 
-// lacksSpareEngine reports whether the failures of earlier requests have taken all but one engine of a
-// role out of service.
+// lacksSpareEngine reports whether the failures of earlier requests have taken all but one engine
+// of a role out of service.
 func (g *splitRig) lacksSpareEngine() bool {
 	available := make(map[byte]int)
 	for _, b := range g.pool.All() {
@@ -273,7 +274,7 @@ func (g *splitRig) sendWithRandomFailures(r *rand.Rand, i int) {
 	}
 	calls := slices.DeleteFunc(g.settle(), func(c *engineCall) bool { return !strings.HasPrefix(c.header.Get("X-Request-Id"), id+"-") })
 	sent := kinds(calls)
-	isWhole := strings.Count(sent, "plain") == len(calls) // as when no decode engine is in service
+	isWhole := strings.Count(sent, "plain") == len(calls) // for example, if no decode engine is up
 	switch prefills := strings.Count(sent, "P"); {
 	case isWhole && len(calls) > g.proxy.config().Attempts:
 		g.Errorf("%s: more attempts than a request has: %s", id, sent)
@@ -303,7 +304,7 @@ func TestPlainRequestsGoToAPrefillEngineLast(t *testing.T) {
 	})
 }
 
-func TestAWholeRequestHasThreeAttemptsAtPrefillEngines(t *testing.T) {
+func TestUnsplitRequestHasThreeAttemptsAtPrefillEngines(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newSplitRig(t, engine.NIXLPull, "p0 p1 p2 p3")
 		g.fail(slices.Repeat([]fault{refuses(503)}, 4), nil)
@@ -314,7 +315,7 @@ func TestAWholeRequestHasThreeAttemptsAtPrefillEngines(t *testing.T) {
 	})
 }
 
-func TestRolesHaveNoEffectWhileTheyWait(t *testing.T) {
+func TestPendingRolesHaveNoEffect(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newSplitRig(t, engine.NIXLPull, "p0 d0")
 		for _, c := range []struct {
@@ -335,7 +336,7 @@ func TestRolesHaveNoEffectWhileTheyWait(t *testing.T) {
 
 func TestTransferFieldsReachGuardedEnginesFromTrustedClientsOnly(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
-		g := newSplitRig(t, engine.NIXLPull, "p0 d0") // its Steering lets everything pass
+		g := newSplitRig(t, engine.NIXLPull, "p0 d0") // its steering policy removes no field
 		answers := []fault{func(w http.ResponseWriter, r *http.Request, _ http.Handler) { chatAnswer(w, r) }}
 		const own = `"kv_transfer_params":{"remote_host":"CLIENTS"},"bootstrap_host":"CLIENTS","vllm_xargs":{"kv_transfer_params":"CLIENTS"}`
 		body := withMembers(splitChat(1, false), own)
@@ -371,7 +372,7 @@ func TestTransferFieldsReachGuardedEnginesFromTrustedClientsOnly(t *testing.T) {
 	})
 }
 
-func TestTheKVIndexChoosesAndJudgesThePrefillEngine(t *testing.T) {
+func TestKVIndexPicksThePrefillEngineAndChecksItsPrediction(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newIndexRig(t, 3, nil, alwaysSplit)
 		for i, e := range g.engines {
@@ -400,7 +401,7 @@ func TestTheKVIndexChoosesAndJudgesThePrefillEngine(t *testing.T) {
 	})
 }
 
-func TestPrefillEnginesAddNoRoomToTheQueue(t *testing.T) {
+func TestPrefillEnginesAddNoQueueCapacity(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newSplitRig(t, engine.NIXLPull, "p0 p1 d0")
 		for _, want := range []int{4, 8} {
@@ -442,8 +443,9 @@ func TestRetryOfASplitRequestWaitsForASlot(t *testing.T) {
 	}
 }
 
-// leaveAfter cancels a request some time after the gateway has begun to serve it. A client that left
-// earlier could have its request start while the test looks for leaks. It returns when ctx ends.
+// leaveAfter cancels a request d after the gateway has begun to serve it. With an earlier
+// cancellation, the request could start while the test checks for leaks. leaveAfter returns when
+// ctx ends.
 func (g *splitRig) leaveAfter(ctx context.Context, cancel context.CancelFunc, d time.Duration) {
 	for g.proxy.InFlight() == 0 && ctx.Err() == nil {
 		time.Sleep(50 * time.Microsecond)
@@ -455,13 +457,14 @@ func (g *splitRig) leaveAfter(ctx context.Context, cancel context.CancelFunc, d 
 	}
 }
 
-// oldParams are the parameters of vLLM 0.32, which has no end of the lease.
+// oldParams are the transfer parameters of vLLM 0.32, which omit the expiry time of the KV lease.
 const oldParams = `"kv_transfer_params":{"do_remote_prefill":true,"remote_request_id":"r","remote_engine_id":"e","remote_host":"p","remote_port":5600,` +
 	`"remote_block_ids":[[1]],"remote_blocks_expiry_time":null}`
 
-// decodeEngine is a vLLM whose decode legs take two minutes. It answers other requests at once.
+// decodeEngine is a fake vLLM that takes two minutes for the decode half of a disaggregated
+// request. It answers other requests at once.
 type decodeEngine struct {
-	stallsAfter time.Duration // from a leg's arrival; 0 for never
+	stallsAfter time.Duration // after a decode request arrives; 0 for never
 	waiting     int
 	hasMetrics  bool
 
@@ -511,7 +514,8 @@ func (e *decodeEngine) answer(w http.ResponseWriter, r *http.Request) {
 	answersJSON(fmt.Sprintf(`{"choices":[{"message":{"content":%q},"finish_reason":"stop"}]}`, text))(w, r)
 }
 
-// addPair adds the prefill engine p, whose legs have that choice and those parameters, and the decode engine d. It returns p's count of legs.
+// addPair adds the prefill engine p and the decode engine d. The responses of p contain the given
+// choice and transfer parameters. addPair returns a counter of the prefill requests to p.
 func (f *rig) addPair(choice, params string, d *decodeEngine) *atomic.Int64 {
 	legs := new(atomic.Int64)
 	f.start("p", func(w http.ResponseWriter, r *http.Request) {
@@ -534,7 +538,7 @@ func splitsAll(_ *rigConfig, rc *router.Config, pc *poolConfig) {
 	pc.LostAfter = time.Hour
 }
 
-func TestDecodeLegThatMayReadAfterItsLeaseIsNotDelivered(t *testing.T) {
+func TestDecodeOutputIsDiscardedIfItsKVLeaseMayHaveExpired(t *testing.T) {
 	const early = time.Millisecond
 	newParams := strings.Replace(oldParams, "null", "123456.7", 1)
 	for name, c := range map[string]struct {
@@ -563,7 +567,7 @@ func TestDecodeLegThatMayReadAfterItsLeaseIsNotDelivered(t *testing.T) {
 	}
 }
 
-func TestAnswerWithRoutedExpertsIsNotSplit(t *testing.T) {
+func TestRequestsAreNotSplitIfResponsesHaveRoutedExperts(t *testing.T) {
 	for experts, want := range map[string]string{`"k05VTVBZ"`: "whole", "null": "transferred"} {
 		inVirtualFleet(t, experts, func(f *rig) {
 			legs := f.addPair(`,"routed_experts":`+experts, oldParams, &decodeEngine{hasMetrics: true})
@@ -573,12 +577,13 @@ func TestAnswerWithRoutedExpertsIsNotSplit(t *testing.T) {
 			if n := legs.Load(); want == "whole" && n != 1 {
 				f.Errorf("the prefill engine got %d legs, want only the one that shows the experts", n)
 			}
-			f.want(f.ask(chatPath, splitChat(4, true)), 200, "transferred") // a chat's stream has none
+			// A chat stream carries no routed experts, so it is still split.
+			f.want(f.ask(chatPath, splitChat(4, true)), 200, "transferred")
 		}, splitsAll)
 	}
 }
 
-// order has a simulated engine fail in this way from now on.
+// order makes a simulated engine fail all further requests in the given mode.
 func (g *splitRig) order(id, mode string) {
 	g.Helper()
 	s := g.servers[id]
@@ -661,7 +666,7 @@ func TestLostTransferIsBlamedOnThePrefillEngineInEachAPI(t *testing.T) {
 	})
 }
 
-func TestSGLangPairPassesOnTheClientsOwnFault(t *testing.T) {
+func TestSGLangPairPassesOnClientErrors(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inVirtualTime(t, func(t *testing.T) {
 		for _, name := range []string{"chat", "messages", "responses"} {
@@ -720,7 +725,7 @@ func TestPrefillEngineWithoutThePathIsAvoided(t *testing.T) {
 	}
 }
 
-func TestPairWithoutThePathGivesTheEnginesRefusalAfterOneLeg(t *testing.T) {
+func TestPairWithoutThePathReturnsTheEnginesErrorAfterOneRequest(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newSplitRig(t, engine.SGLangRooms, "p0 d0")
 		for seed := range 2 {
@@ -735,7 +740,8 @@ func TestPairWithoutThePathGivesTheEnginesRefusalAfterOneLeg(t *testing.T) {
 
 const tokensPath = "/inference/v1/generate"
 
-// rollout is a request for tokensPath with further sampling_params, each with a comma behind it.
+// rollout returns a request body for tokensPath. sampling holds extra sampling_params, each
+// followed by a comma.
 func rollout(seed int, stream bool, sampling string) string {
 	ids := strings.Repeat(fmt.Sprint(1000+seed, ","), 800)
 	return fmt.Sprintf(`{"model":"m","stream":%t,"token_ids":[%s1],"sampling_params":{%s"max_tokens":6,"min_tokens":3}}`, stream, ids, sampling)
@@ -789,7 +795,7 @@ func TestRolloutsOwnTransferFieldsReachNoEngine(t *testing.T) {
 	})
 }
 
-func TestMooncakeDecodeLegNamesTheRankThatHasThePrompt(t *testing.T) {
+func TestMooncakeDecodeRequestSpecifiesTheRankWithThePrompt(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newSplitRig(t, engine.Mooncake, "pranks d0")
 		for i := range 12 {
@@ -803,7 +809,7 @@ func TestMooncakeDecodeLegNamesTheRankThatHasThePrompt(t *testing.T) {
 	})
 }
 
-func TestMooncakeSendsNoDecodeLegForBlocksThatWereDropped(t *testing.T) {
+func TestMooncakeSendsNoDecodeRequestForDroppedBlocks(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newSplitRig(t, engine.Mooncake, "p0 d0")
 		for i := range 6 { // a client can cause this, so it must not pause the engine
@@ -816,7 +822,7 @@ func TestMooncakeSendsNoDecodeLegForBlocksThatWereDropped(t *testing.T) {
 	})
 }
 
-func TestMooncakeWithAWrongBootstrapPortSendsRequestsWhole(t *testing.T) {
+func TestMooncakeWithAWrongBootstrapPortSendsRequestsUnsplit(t *testing.T) {
 	for name, owner := range map[string]string{"no bootstrap server": "d0", "another prefill engine's": "p1"} {
 		t.Run(name, func(t *testing.T) {
 			inVirtualTime(t, func(t *testing.T) {
@@ -842,11 +848,11 @@ func TestMooncakeWithAWrongBootstrapPortSendsRequestsWhole(t *testing.T) {
 	}
 }
 
-func TestMooncakeEngineWithoutARoleGetsNoLeg(t *testing.T) {
+func TestMooncakeEngineWithoutARoleGetsNoSplitRequest(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newSplitRig(t, engine.Mooncake, "p0 p1")
 		c := g.pool.Of(g.facts("p1")).Config()
-		c.Role = "" // a decode leg would stop this kv_producer
+		c.Role = "" // a decode request would crash this kv_producer
 		if err := g.pool.Change(c); err != nil {
 			t.Fatal(err)
 		}
@@ -857,7 +863,7 @@ func TestMooncakeEngineWithoutARoleGetsNoLeg(t *testing.T) {
 	})
 }
 
-// addPair adds the prefill engine p and the decode engine d, which both answer a path alike.
+// addPair adds the prefill engine p and the decode engine d. Both serve path with the same handler.
 func (d *diagnosed) addPair(path string, answer http.HandlerFunc) {
 	for id, role := range map[string]string{"p": "prefill", "d": "decode"} {
 		d.add(id, chatAnswer).route(path, answer)
@@ -867,7 +873,7 @@ func (d *diagnosed) addPair(path string, answer http.HandlerFunc) {
 	}
 }
 
-func TestIdlePrefillEnginesAreFoundWithTheirObstacle(t *testing.T) {
+func TestIdlePrefillEnginesAreReportedWithTheCause(t *testing.T) {
 	const skyRL = "/skyrl/v1/generate"
 	for _, c := range []struct {
 		name, path, sampling string
@@ -900,8 +906,8 @@ func TestIdlePrefillEnginesAreFoundWithTheirObstacle(t *testing.T) {
 	}
 }
 
-// The finding compares like engines, so one of them gets the rollouts and the other chats.
-func TestAnswerInTokenIDsIsNotEmpty(t *testing.T) {
+// The finding compares engines of the same model, so one engine gets rollouts and the other chats.
+func TestResponseWithOnlyTokenIDsIsNotEmpty(t *testing.T) {
 	const answer = `{"choices":[{"finish_reason":"length","token_ids":[1,2,3]}],"usage":{"prompt_tokens":801,"completion_tokens":3}}`
 	inDiagnosedFleet(t, "", func(d *diagnosed) {
 		d.add("a", chatAnswer).route(tokensPath, answersJSON(answer))
@@ -925,8 +931,9 @@ var protocols = map[string]engine.Protocol{
 	"sglang": engine.SGLangRooms, "mooncake": engine.Mooncake,
 }
 
-// splitRig is a gateway that splits whatever it can, in front of simulated engines that check it.
-// Backends whose ID begins with p prefill, the others decode. One whose ID ends in "ranks" has three.
+// splitRig is a gateway that uses disaggregated prefill whenever it can, in front of simulated
+// engines that validate the protocol. Backends whose ID begins with p are prefill engines, and the
+// others decode engines. A backend whose ID ends in "ranks" has three data-parallel ranks.
 type splitRig struct {
 	*rig
 	fabric  *engine.Fabric
@@ -934,7 +941,7 @@ type splitRig struct {
 	stop    map[string]func()
 
 	mu     sync.Mutex
-	faults map[byte][]fault // for the next requests, by the first letter of the backend
+	faults map[byte][]fault // for the next requests, by first letter of the backend ID
 	calls  []*engineCall
 	open   int // calls that have not ended
 }
@@ -953,7 +960,7 @@ type engineCall struct {
 func (c *engineCall) Write(b []byte) (int, error) { c.wrote.Write(b); return c.ResponseWriter.Write(b) }
 func (c *engineCall) Flush()                      { c.ResponseWriter.(http.Flusher).Flush() }
 
-// kind is P or D for a leg, and plain for a whole request.
+// kind returns "P" for a prefill request, "D" for a decode request, and "plain" for an unsplit one.
 func (c *engineCall) kind() string {
 	if strings.Contains(c.body, `"kv_transfer_params"`) || strings.Contains(c.body, `"bootstrap_room"`) {
 		return strings.ToUpper(c.backend[:1])
@@ -980,7 +987,7 @@ func newSplitRig(t *testing.T, protocol engine.Protocol, ids string, options ...
 			c.Role, transfer.Role = "prefill", engine.RolePrefill
 		}
 		if protocol == engine.SGLangRooms {
-			c.Role = "" // the engine says it
+			c.Role = "" // SGLang reports its own role
 		}
 		ranks := 1
 		if strings.HasSuffix(id, "ranks") {
@@ -1012,8 +1019,8 @@ func (g *splitRig) kill(id string) {
 	g.stop[id]()
 }
 
-// record notes an engine's requests, and applies the faults. Each request has a connection of its
-// own, unless it asks otherwise, so that a fault is not taken for a stale connection.
+// record records an engine's requests and applies the faults. Each request gets a new connection
+// unless it sets X-Reuse, so that the gateway does not mistake a fault for a stale connection.
 func (g *splitRig) record(id string, e http.Handler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodPost {
@@ -1046,7 +1053,7 @@ func (g *splitRig) fail(prefill, decode []fault) {
 	g.faults = map[byte][]fault{'p': prefill, 'd': decode}
 }
 
-// settle checks that nothing is left of the requests so far, and returns what the engines got.
+// settle checks that the requests so far have leaked nothing, and returns the calls to the engines.
 func (g *splitRig) settle() (calls []*engineCall) {
 	g.Helper()
 	g.atRest()
@@ -1070,8 +1077,8 @@ func kinds(calls []*engineCall) string {
 	return strings.Join(list, " ")
 }
 
-// wroteIt reports whether the text is what an engine answered to anything but a prefill leg, with or without
-// its event of usage.
+// wroteIt reports whether text is an engine's response to a decode request or an unsplit request,
+// with or without the usage event.
 func wroteIt(calls []*engineCall, text string) bool {
 	return slices.ContainsFunc(calls, func(c *engineCall) bool {
 		return c.kind() != "P" && (c.wrote.String() == text || eventWithoutChoices.ReplaceAllString(c.wrote.String(), "") == text)
@@ -1106,7 +1113,7 @@ func slowBy(d time.Duration) fault {
 	}
 }
 
-// rewrites lets the engine work, and changes its answer.
+// rewrites lets the engine serve the request, and then changes its response.
 func rewrites(change func(string) string) fault {
 	return func(w http.ResponseWriter, r *http.Request, e http.Handler) {
 		whole := httptest.NewRecorder()
@@ -1121,7 +1128,7 @@ func replaces(old, with string) fault {
 	return rewrites(func(s string) string { return strings.Replace(s, old, with, 1) })
 }
 
-// breaksAfter sends a share of the engine's answer.
+// breaksAfter sends the given fraction of the engine's response, and then breaks the connection.
 func breaksAfter(share float64) fault {
 	return func(w http.ResponseWriter, r *http.Request, e http.Handler) {
 		rewrites(func(s string) string { return s[:int(share*float64(len(s)))] })(w, r, e)
@@ -1130,7 +1137,7 @@ func breaksAfter(share float64) fault {
 	}
 }
 
-// failsInStream is vLLM's chat stream after a lost transfer.
+// failsInStream imitates vLLM's chat stream after a failed KV transfer.
 func failsInStream(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
 	w.Header().Set("Content-Type", "text/event-stream")
 	io.WriteString(w, `data: {"choices":[{"delta":{"role":"assistant","content":""}}]}`+"\n\n")

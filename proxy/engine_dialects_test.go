@@ -23,18 +23,19 @@ import (
 	"kvca/proxy/status/finding"
 )
 
-// sglangPaths has the path of each API, by its name in SGLang's recorded answers.
+// sglangPaths maps the API names in SGLang's recorded responses to their paths.
 var sglangPaths = map[string]string{
 	"chat": chatPath, "comp": "/v1/completions", "resp": "/v1/responses", "msg": "/v1/messages", "gen": "/generate",
 }
 
-// recordedAnswer is what a real SGLang has answered.
+// recordedAnswer is a response recorded from a real SGLang.
 type recordedAnswer struct {
 	Status int
 	Body   string
 }
 
-// recordedAnswers reads a file of answers. Their names begin with the API, and with whole or stream.
+// recordedAnswers reads a file of recorded responses. Each name begins with the API, followed by
+// "whole" or "stream".
 func recordedAnswers(t *testing.T, file string) (answers map[string]recordedAnswer) {
 	text, err := os.ReadFile("backend/dialect/testdata/sglang/" + file)
 	if err == nil {
@@ -56,12 +57,12 @@ func (a recordedAnswer) serve(w http.ResponseWriter, r *http.Request) {
 	io.WriteString(w, a.Body)
 }
 
-// instead is serve as a fault of a splitRig.
+// instead adapts serve for use as a fault of a splitRig.
 func (a recordedAnswer) instead(w http.ResponseWriter, r *http.Request, _ http.Handler) {
 	a.serve(w, r)
 }
 
-// asLostTransfer turns a refusal for a full queue into the failure that has the same shape.
+// asLostTransfer turns a queue-full rejection into a KV transfer failure of the same format.
 func (a recordedAnswer) asLostTransfer() recordedAnswer {
 	if a.Status == http.StatusServiceUnavailable {
 		a.Status = http.StatusInternalServerError
@@ -105,7 +106,7 @@ func (g *rig) wantNoFailure(id string) {
 	}
 }
 
-func TestBusySGLangFailsNoRequestBesideAFreeOne(t *testing.T) {
+func TestBusySGLangFailsNoRequestIfAnotherIsFree(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, file := range []string{"full_queue.json", "waiting_timeout.json"} {
 		for name, refusal := range recordedAnswers(t, file) {
@@ -132,7 +133,7 @@ func TestBusySGLangFailsNoRequestBesideAFreeOne(t *testing.T) {
 	}
 }
 
-func TestRefusalOfTheOnlySGLangReachesTheClientAndTeachesNothing(t *testing.T) {
+func TestRejectionByTheOnlySGLangReachesTheClientAndIsNotLearned(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, file := range []string{"full_queue.json", "errors.json"} {
 		for name, refusal := range recordedAnswers(t, file) {
@@ -160,7 +161,7 @@ func TestRefusalOfTheOnlySGLangReachesTheClientAndTeachesNothing(t *testing.T) {
 	}
 }
 
-func TestFailuresOfSGLangCountInEachDisguise(t *testing.T) {
+func TestSGLangFailuresOpenTheBreakerInEveryErrorFormat(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		refusals := recordedAnswers(t, "full_queue.json")
 		for _, name := range []string{"resp whole", "resp stream", "gen stream"} {
@@ -178,8 +179,8 @@ func TestFailuresOfSGLangCountInEachDisguise(t *testing.T) {
 	})
 }
 
-// An operator's /abort_request ends a stream in that way.
-func TestAbortWithoutAStatusWasAskedFor(t *testing.T) {
+// An operator's /abort_request ends a stream with an abort event that has no status code.
+func TestAbortEventWithoutAStatusCountsAsARequestedAbort(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 0)
 		event := strings.Replace(recordedAnswers(t, "full_queue.json")["gen stream"].Body, `"status_code":503`, `"status_code":null`, 1)
@@ -202,7 +203,7 @@ func TestOnlySGLangsStatusIsReadFromItsMessage(t *testing.T) {
 	})
 }
 
-func TestDefaultModelIsTheOnlyOneOfSGLangEngines(t *testing.T) {
+func TestModelNameDefaultSelectsTheOnlyModelOfSGLangEngines(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		const named = `"model":"m",`
 		request := `{` + named + `"messages":[{"role":"user","content":"hi"}]}`
@@ -245,7 +246,7 @@ func TestControlRequestsCarryTheAdminKey(t *testing.T) {
 	})
 }
 
-// orderFault makes the next request to a simulated engine fail in that way.
+// orderFault makes the next request to a simulated engine fail in the given mode.
 func orderFault(mode string) fault {
 	return func(w http.ResponseWriter, r *http.Request, engine http.Handler) {
 		engine.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("POST", "/sim/fail", strings.NewReader(`{"mode":"`+mode+`"}`)))
@@ -253,7 +254,7 @@ func orderFault(mode string) fault {
 	}
 }
 
-func TestPairTriesAgainAfterEachRefusalOnEachAPI(t *testing.T) {
+func TestPairRetriesAfterEachRejectionOnEachAPI(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, refusal := range recordedAnswers(t, "full_queue.json") {
 		for what, faults := range map[string][2][]fault{
@@ -276,7 +277,7 @@ func TestPairTriesAgainAfterEachRefusalOnEachAPI(t *testing.T) {
 	}
 }
 
-func TestPairGivesTheClientItsMistakeInTheEnginesWords(t *testing.T) {
+func TestPairPassesOnTheEnginesMessageForAClientError(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, refusal := range recordedAnswers(t, "errors.json") {
 		t.Run(name, func(t *testing.T) {
@@ -294,7 +295,8 @@ func TestPairGivesTheClientItsMistakeInTheEnginesWords(t *testing.T) {
 }
 
 func TestSGLangsMetricsAreReadAtTheirOwnPort(t *testing.T) {
-	for apiPort, want := range map[int]bool{80: true, 30000: false} { // the latter is behind a port mapping
+	// An engine that reports port 30000 but is reached at port 80 is behind a port mapping.
+	for apiPort, want := range map[int]bool{80: true, 30000: false} {
 		inVirtualFleet(t, fmt.Sprint(apiPort), func(f *rig) {
 			e := f.start("e", chatAnswer)
 			e.route("/v1/models", answersJSON(`{"data":[{"id":"m","owned_by":"sglang"}]}`))
@@ -319,7 +321,7 @@ const (
 	tensorRTCard = `{"id":"m","object":"model","created":1798281372,"owned_by":"tensorrt_llm"}`
 )
 
-// addNIM adds a vLLM behind NIM's proxy. Its counter of tokens stands still once isHung is set.
+// addNIM adds a vLLM behind NIM's proxy. Its token counter stops once isHung is set.
 func (f *rig) addNIM(id string, isHung *atomic.Bool) *virtualEngine {
 	answer := func(w http.ResponseWriter, r *http.Request) {
 		if isHung.Load() {
@@ -376,7 +378,7 @@ func TestNIM1sMetricsAreReadWithoutAPrefix(t *testing.T) {
 			if f.backend("a").Status().LacksMetrics {
 				f.Error("the metrics are not read within a second")
 			}
-			time.Sleep(10 * time.Second) // the next reading of the models names the engine
+			time.Sleep(10 * time.Second) // the next model list identifies the engine type
 			reading, err := f.backend("a").Metrics.Read(f.Context())
 			if s := f.backend("a").Status(); s.Engine != "nim" || reading.Requests != 7 || reading.Generated != 90 || err != nil {
 				f.Errorf("engine %q, and %+v, %v", s.Engine, reading, err)
@@ -385,7 +387,7 @@ func TestNIM1sMetricsAreReadWithoutAPrefix(t *testing.T) {
 	}
 }
 
-func TestServerThatAnswersAnyPathIsNoNIM(t *testing.T) {
+func TestServerThatAnswersAnyPathIsNotMistakenForNIM(t *testing.T) {
 	inVirtualFleet(t, "web page", func(f *rig) {
 		var asked atomic.Int64
 		e := f.start("a", chatAnswer)
@@ -409,9 +411,10 @@ func TestTGIServesItsOwnNameBeforeItHasMetrics(t *testing.T) {
 	})
 }
 
-func TestTGIsErrorEventsBlameTheRequestByTheirWords(t *testing.T) {
+func TestTGIErrorEventsAreClassifiedByTheirMessage(t *testing.T) {
 	for message, wantSent := range map[string]int64{
-		"Input validation error: `inputs` must have less than 4096 tokens. Given: 6000": 24, // TGI lists no context, so each may have a longer one
+		// TGI reports no context length, so each of the other engines may have a longer one.
+		"Input validation error: `inputs` must have less than 4096 tokens. Given: 6000": 24,
 		"Input validation error: `temperature` must be strictly positive":               6,
 		"Template error: syntax error: Conversation roles must alternate":               6,
 		"Tool error: Tool with name weather not found":                                  6,
@@ -437,7 +440,7 @@ func TestTGIsErrorEventsBlameTheRequestByTheirWords(t *testing.T) {
 	}
 }
 
-func TestEnginesFailureUnderAClientsStatusMovesOn(t *testing.T) {
+func TestEngineFailureWithAClientErrorStatusIsRetriedElsewhere(t *testing.T) {
 	for card, failure := range map[string]http.HandlerFunc{
 		tgiCard:      answers(424, "application/json", `{"error":"Request failed during generation: Server error: CUDA out of memory.","error_type":"generation"}`),
 		tensorRTCard: answers(400, "application/json", `{"object":"error","message":"Engine has died: RuntimeError: gone","type":"BadRequestError","code":400}`),
@@ -474,7 +477,8 @@ func TestTenantsSaltIsLeftOutOnlyWhereTensorRTRefusesIt(t *testing.T) {
 
 func withProviderAsFallback(c *rigConfig) { c.Fallbacks = map[string][]string{"m": {"big"}} }
 
-// addProvider adds a server with OpenAI's API, the model big and its own key, as the manual sets up a provider.
+// addProvider adds an OpenAI-compatible server with the model "big" and its own API key, configured
+// as the manual describes for a provider.
 func (f *rig) addProvider(kind string, answer http.HandlerFunc) *virtualEngine {
 	e := f.start("hosted", answer)
 	e.route("/v1/models", answersJSON(`{"data":[{"id":"big"},{"id":"big-next"}]}`))
@@ -510,7 +514,8 @@ func TestAProviderGetsOnlyWhatItsAPINeeds(t *testing.T) {
 				if r.status != 200 || len(key) != 34 || got != `{"model":"big","input":"hi","top_k":5,"prompt_cache_key":`+key+`}` {
 					f.Errorf("%s as %s: %v; the provider got %s", path, name, r, got)
 				}
-				for _, name := range []string{"Content-Length", "Connection", "X-Gateway-Destination-Endpoint"} { // the last ones are a data plane's
+				// The data plane sets the last of these headers.
+				for _, name := range []string{"Content-Length", "Connection", "X-Gateway-Destination-Endpoint"} {
 					in.header.Del(name)
 				}
 				want := []string{"Accept-Encoding", "Anthropic-Version", "Authorization", "Cdn-Loop", "Content-Type", "User-Agent"}
@@ -529,7 +534,7 @@ func TestAProviderGetsOnlyWhatItsAPINeeds(t *testing.T) {
 	}, withSomeTenants(withProviderAsFallback))
 }
 
-func TestABackendIsAProviderByItsKeyAndItsUseOrByItsKind(t *testing.T) {
+func TestProviderIsDetectedByKeyAndUsageOrSetByKind(t *testing.T) {
 	for name, c := range map[string]struct {
 		config backend.Config
 		card   string
@@ -581,7 +586,7 @@ func TestAProviderMayAnswerUnderAnyName(t *testing.T) {
 	})
 }
 
-func TestStatusNamesAFallbackThatRejectsRequests(t *testing.T) {
+func TestStatusReportsAFallbackThatRejectsRequests(t *testing.T) {
 	for code, needed := range map[int]int{402: 1, 400: 5, 429: 5} {
 		inVirtualFleet(t, http.StatusText(code), func(f *rig) {
 			f.add("own", status(503))
@@ -626,7 +631,8 @@ func TestAProviderServesAsAFallbackWhateverItsModelListDoes(t *testing.T) {
 	}
 }
 
-// addHosted adds a provider of the model big at a base path. Its handler gets every request, probes too.
+// addHosted adds a provider of the model "big" at a base path. Its handler gets every request,
+// including probes.
 func (f *rig) addHosted(c backend.Config, basePath string, handler http.HandlerFunc) {
 	f.serve(f.listen("hosted"), &http.Server{Handler: handler})
 	c.ID, c.URL = "hosted", "http://hosted"+basePath
@@ -696,7 +702,7 @@ func TestAnthropicGetsItsVersionAndKeyWithoutSettings(t *testing.T) {
 	})
 }
 
-func TestFurtherModelsInABodyMustBeAllowedToo(t *testing.T) {
+func TestAdditionalModelsInABodyMustBeAllowedToo(t *testing.T) {
 	tenants := with(func(c *rigConfig) {
 		c.Tenants = people{"free": {Name: "free"}, "bound": {Name: "bound", Models: []string{"big", "huge"}}}
 	})
@@ -732,7 +738,7 @@ func TestLoginTokensReachNoBackend(t *testing.T) {
 	}, with(func(c *rigConfig) { c.Paths = []string{"/own"} }))
 }
 
-func TestAProviderGetsNoIdentityBesideTheHeadersAndTheBody(t *testing.T) {
+func TestProviderGetsNoIdentityFromTheQueryOrSubprotocols(t *testing.T) {
 	viaHTTPAndPicker(t, "tenants", func(f *rig) {
 		var in inbox
 		var target string

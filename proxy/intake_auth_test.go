@@ -26,7 +26,7 @@ import (
 	"kvca/router/queue"
 )
 
-// people are tenants by their keys.
+// people maps API keys to tenants.
 type people map[string]*tenant.Tenant
 
 func (p people) Find(h http.Header) (tenant.Match, error) {
@@ -41,8 +41,9 @@ func (p people) FindAgain(h http.Header) (*tenant.Tenant, error) {
 	return nil, errors.New("no such key")
 }
 
-// Whoever puts a key where it isn't read means to be somebody.
-func TestAKeyInTheAddressIsNotServedAsNone(t *testing.T) {
+// A client that puts a key in the query string, where the gateway does not read it, wants to be
+// authenticated. It must not be served as anonymous.
+func TestKeyInTheQueryIsNotServedAsAnonymous(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = people{"": {Name: "anonymous"}, "a": {Name: "acme"}} }))
 		for query, status := range map[string]int{"": 200, "?api-key=a": 401, "?api%5fkey=a": 401, "?Key=a": 401, "?keys=a": 200} {
@@ -52,7 +53,7 @@ func TestAKeyInTheAddressIsNotServedAsNone(t *testing.T) {
 	})
 }
 
-// book is an observer that remembers.
+// book is an observer that keeps all request records.
 type book struct {
 	mu   sync.Mutex
 	list []observe.Record
@@ -157,7 +158,7 @@ func TestATenantSeesItsModelsOnly(t *testing.T) {
 	})
 }
 
-func TestSteeringFieldsGoWhateverTheBodyCallsItself(t *testing.T) {
+func TestSteeringFieldsAreRemovedForAnyContentType(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1, with(func(c *rigConfig) {
 			c.Tenants = people{"a": {Name: "a", CacheSalt: "salt of a"}, "us": {Name: "us", Trusted: true}}
@@ -221,7 +222,7 @@ func TestNoBodyGetsAroundATenantsModels(t *testing.T) {
 				"\ufeff" + `{"model":"m"}`, `{"name":"m","model":"small"}`, `{"name":"m"}`, "model=m",
 			} {
 				if strings.Contains(body, "name") && e.Style != apierror.Ollama {
-					continue // a name like any other
+					continue // outside Ollama's API, "name" is an ordinary field
 				}
 				kinds := []string{"application/json", "text/plain", "application/x-www-form-urlencoded", ""}
 				if !e.Form && !e.Custom {
@@ -280,7 +281,7 @@ func TestEachRequestHasARecord(t *testing.T) {
 	}
 }
 
-func TestRequestsWaitTheirTurnInFrontOfASaturatedPool(t *testing.T) {
+func TestRequestsQueueInFrontOfASaturatedPool(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		queue := queue.New(queue.Config{MaxWaiting: 4, MaxWait: time.Minute}, nil)
 		b := new(book)
@@ -306,7 +307,7 @@ func TestRequestsWaitTheirTurnInFrontOfASaturatedPool(t *testing.T) {
 				codes <- resp.StatusCode
 			})
 		}
-		for i := range 6 { // two that come at the same time may both take the last place
+		for i := range 6 { // one by one, since two at once may both take the last slot
 			send()
 			g.await(fmt.Sprintf("request %d is served or waits", i+1), func() bool { return len(inside) == min(i+1, 2) && queue.WaitingAll() == int64(max(i-1, 0)) })
 		}
@@ -335,7 +336,7 @@ func TestRequestsWaitTheirTurnInFrontOfASaturatedPool(t *testing.T) {
 	})
 }
 
-func TestAChangedConfigurationIsInForceForTheNextRequest(t *testing.T) {
+func TestChangedConfigurationAppliesToTheNextRequest(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		began, let := make(chan struct{}), make(chan struct{})
@@ -370,7 +371,7 @@ func TestAChangedConfigurationIsInForceForTheNextRequest(t *testing.T) {
 	})
 }
 
-func TestARealtimeAddressNamesOneModel(t *testing.T) {
+func TestRealtimeURLSpecifiesOneModel(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		for _, query := range []string{"model=m&model=other", "mod%65l=other&model=m", "model=other;&model=m"} {
@@ -390,8 +391,8 @@ func TestARealtimeAddressNamesOneModel(t *testing.T) {
 	})
 }
 
-// An adapter is a model like any other, whichever member of the body it is named in.
-func TestAdaptersBesideTheModelAreHeldAgainstTheTenantsModels(t *testing.T) {
+// A tenant's model list also restricts adapters, whichever field of the body specifies them.
+func TestAdapterFieldsAreCheckedAgainstTheTenantsModels(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1, with(func(c *rigConfig) {
 			c.Tenants = people{"key": {Name: "acme", Models: []string{"m", "our-*"}}, "all": {Name: "all"}}
@@ -414,7 +415,7 @@ func TestAdaptersBesideTheModelAreHeldAgainstTheTenantsModels(t *testing.T) {
 	})
 }
 
-// chatWith is a chat with further members, each of which ends with a comma.
+// chatWith returns a chat body with extra fields, each of which must end with a comma.
 func chatWith(members string) string { return "{" + members + chat("hi")[1:] }
 
 func TestEndUserComesFromHeadersOrElseFromTheBody(t *testing.T) {
@@ -476,8 +477,9 @@ func TestOrderOfUsersAndServiceTiers(t *testing.T) {
 	}
 }
 
-// The engine holds 100 kB, and two prompts of 60 kB wait. Only a lone user may leave the second one in the engine's own queue.
-func TestNewRivalHoldsBackRequestsThatWaitAlready(t *testing.T) {
+// The engine holds 100 kB, and two prompts of 60 kB are waiting. The gateway sends the second one
+// to the engine's own queue only if no other user or tenant competes.
+func TestNewCompetitorHoldsBackRequestsThatAreAlreadyQueued(t *testing.T) {
 	team := tenant.Tenant{Name: "team"}
 	for name, c := range map[string]struct {
 		user     string
@@ -509,7 +511,7 @@ func TestNewRivalHoldsBackRequestsThatWaitAlready(t *testing.T) {
 	}
 }
 
-func TestFullQueueRefusesTheModelThatFillsIt(t *testing.T) {
+func TestFullQueueRejectsTheModelThatFillsIt(t *testing.T) {
 	inVirtualFleet(t, "an upload", func(f *rig) {
 		f.addListing("a", `{"id":"m"},{"id":"embedder"}`, delayed(time.Second, chatAnswer))
 		var last <-chan reply

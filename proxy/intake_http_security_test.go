@@ -26,17 +26,17 @@ const (
 	chatLine  = "POST /v1/chat/completions HTTP/1.1"
 )
 
-// post1 is a request of HTTP/1 for a chat; header lines end in CRLF.
+// post1 returns an HTTP/1.1 chat request. Each header line must end in CRLF.
 func post1(header, body string) string {
 	return chatLine + "\r\nHost: x\r\nConnection: close\r\n" + header + "\r\n" + body
 }
 
-// hidden is a request that must never be one.
+// hidden is a smuggled request, which must never be parsed as a request.
 const hidden = "POST /v1/embeddings HTTP/1.1\r\nHost: x\r\nContent-Length: 25\r\n\r\n" + `{"model":"m","input":"x"}`
 
-// However a request is framed, the engine is sent what the gateway understood, or
-// nothing. want are the bodies it may see; some lists of them.
-func TestFramingIsUnderstoodInOneWay(t *testing.T) {
+// However a request is framed, the engine gets either the request as the gateway parsed it, or
+// nothing. want lists the expected bodies. With orNothing, a rejection also passes.
+func TestRequestFramingIsUnambiguous(t *testing.T) {
 	g, engine := newWireRig(t)
 	chunked := func(size string, end string) string { return size + smallChat + end }
 	const te = "Transfer-Encoding: chunked\r\n"
@@ -120,8 +120,8 @@ func TestFramingIsUnderstoodInOneWay(t *testing.T) {
 	}
 }
 
-// A request whose end is in doubt ends its connection, and no other: what stands before
-// it is served, however it comes, and what stands behind it is never read.
+// A request with an ambiguous length closes its own connection only. Earlier requests on the
+// connection are served, however they are framed, and later ones are never read.
 func TestARequestWithTwoLengthsEndsItsConnection(t *testing.T) {
 	longtest.SkipIfShort(t)
 	g, engine := newWireRig(t)
@@ -131,7 +131,7 @@ func TestARequestWithTwoLengthsEndsItsConnection(t *testing.T) {
 	const te = "Transfer-Encoding: chunked\r\n"
 	chunks := "1b\r\n" + smallChat + "\r\n0\r\n\r\n"
 	good := request(te, chunks)
-	withText := "\r\nContent-Length: 3\r\n" + te + "\r\n" // white space and names in a body say nothing
+	withText := "\r\nContent-Length: 3\r\n" + te + "\r\n" // header lines inside a body have no effect
 	for _, c := range []struct {
 		name, payload string
 		want          []int
@@ -161,8 +161,8 @@ func TestARequestWithTwoLengthsEndsItsConnection(t *testing.T) {
 	}
 }
 
-// No spelling of a path reaches another one of the engine than the gateway looked up.
-func TestTargetsAreUnderstoodInOneWay(t *testing.T) {
+// However a path is spelled, the engine sees only the path that the gateway looked up.
+func TestRequestTargetsAreUnambiguous(t *testing.T) {
 	g, engine := newWireRig(t)
 	g.engines[0].answer(answerResponse)
 	g.expect(200, "/v1/responses", `{"model":"m","input":"hi"}`)
@@ -232,8 +232,8 @@ func TestTargetsAreUnderstoodInOneWay(t *testing.T) {
 	}
 }
 
-// What the gateway says of a request is its own word, whatever the client sends.
-func TestNoHeaderOfAClientPassesForOneOfTheGateways(t *testing.T) {
+// The gateway sets its own request headers itself, whatever the client sends.
+func TestClientCannotForgeTheGatewaysHeaders(t *testing.T) {
 	g, engine := newWireRig(t)
 	for _, c := range []struct {
 		name, header string
@@ -287,7 +287,7 @@ func TestNoHeaderOfAClientPassesForOneOfTheGateways(t *testing.T) {
 	}
 }
 
-// The bound is on all headers together, however many they are.
+// The size limit applies to all headers together, however many there are.
 func TestManySmallHeadersHaveABound(t *testing.T) {
 	longtest.SkipIfShort(t)
 	g, engine := newWireRig(t)
@@ -302,8 +302,8 @@ func TestManySmallHeadersHaveABound(t *testing.T) {
 	}
 }
 
-// HTTP/2 has no lines, so its fields can hold what ends one in HTTP/1.
-func TestFieldsOfHTTP2BecomeNoLinesOfHTTP1(t *testing.T) {
+// HTTP/2 headers are not delimited by lines, so they can contain CR and LF.
+func TestHTTP2HeadersCannotInjectHTTP1Lines(t *testing.T) {
 	g, engine := newWireRig(t)
 	pseudo := func(changes ...string) []string {
 		p := []string{":method", "POST", ":scheme", "http", ":authority", "x", ":path", "/v1/chat/completions"}
@@ -360,7 +360,7 @@ func TestFieldsOfHTTP2BecomeNoLinesOfHTTP1(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer conn.Close()
-			conn.SetDeadline(time.Now().Add(5 * time.Second)) // a guard: it ends long before
+			conn.SetDeadline(time.Now().Add(5 * time.Second)) // only reached if the test hangs
 			io.WriteString(conn, h2Preface+h2Frame(h2Settings, 0, 0, "")+
 				h2Frame(h2Headers, h2EndHeaders, 1, h2Fields(c.fields...))+h2Frame(h2Data, h2EndStream, 1, smallChat))
 			answered, err := h2Ended(conn, 1)
@@ -377,8 +377,8 @@ func TestFieldsOfHTTP2BecomeNoLinesOfHTTP1(t *testing.T) {
 	}
 }
 
-// Fields behind the body are no more than its end.
-func TestTrailersOfHTTP2StayHere(t *testing.T) {
+// Trailers only mark the end of the body.
+func TestHTTP2TrailersAreNotForwarded(t *testing.T) {
 	g, engine := newWireRig(t)
 	conn, err := g.dialGateway()
 	if err != nil {
@@ -424,7 +424,7 @@ func TestPagesOfAllowedOriginsMayReadAnswers(t *testing.T) {
 		g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.AllowedOrigins = []string{app} })
 		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 			io.Copy(io.Discard, r.Body)
-			w.Header().Set("Access-Control-Allow-Origin", "*") // the gateway's word counts
+			w.Header().Set("Access-Control-Allow-Origin", "*") // the gateway overrides this
 			w.Header().Set("Access-Control-Allow-Credentials", "true")
 			w.Header().Set("Vary", "Accept")
 			io.WriteString(w, saying("fine"))
@@ -459,7 +459,7 @@ func TestPagesOfAllowedOriginsMayReadAnswers(t *testing.T) {
 	})
 }
 
-func TestOptionsTellWhatAPathTakes(t *testing.T) {
+func TestOptionsListsWhatAPathAccepts(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		resp := g.do(http.MethodOptions, "/v1/models", "Origin", "https://app.example", "Access-Control-Request-Method", "GET")
@@ -480,7 +480,7 @@ func TestHTTP2WithTLSStreams(t *testing.T) {
 	g := newRig(t, 1, onLoopback)
 	goOn := make(chan struct{})
 	g.engines[0].answer(sse([]string{chunk}, func(w http.ResponseWriter, r *http.Request) {
-		simtest.Receive(t, goOn) // the first chunk is with the client
+		simtest.Receive(t, goOn) // waits until the client has the first chunk
 		io.WriteString(w, lastOnes)
 	}))
 	s := httptest.NewUnstartedServer(nil)
@@ -504,7 +504,7 @@ func TestHTTP2WithTLSStreams(t *testing.T) {
 	}
 }
 
-// askFrom posts a request that came to an address of the gateway.
+// askFrom posts a request as if it had arrived at the given local address of the gateway.
 func (g *rig) askFrom(address, path, host string, header http.Header) *httptest.ResponseRecorder {
 	r := httptest.NewRequest(http.MethodPost, path, strings.NewReader(chat("hi")))
 	if path == "/v1/realtime" {
@@ -527,9 +527,9 @@ func TestWebPagesNeedPermission(t *testing.T) {
 	listed := []string{"https://chat.example"}
 	for _, c := range []struct {
 		name, address, path, host, origin string
-		site                              string // what the browser says of the page, where it does
+		site                              string // Sec-Fetch-Site, if the browser sends it
 		forwarded, agent                  string // X-Forwarded-Host, and a User-Agent other than a browser's
-		protocol                          string // of a socket
+		protocol                          string // the WebSocket subprotocol
 		allowed                           []string
 		key                               string // with a keys file that knows "ada" and anonymous clients
 		refused, shared                   bool
@@ -610,8 +610,8 @@ func TestWebPagesNeedPermission(t *testing.T) {
 	}
 }
 
-// An engine may look at origins itself, as Ollama does, and knows nothing of what the
-// gateway allows. What it allows is no business of the client's.
+// An engine may check origins itself, as Ollama does, without knowing which ones the gateway
+// allows. So the engine must not see Origin, and the client must not see the engine's CORS headers.
 func TestEnginesDoNotDecideAboutOrigins(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = people{"ada": {Name: "ada"}} }))
@@ -626,7 +626,7 @@ func TestEnginesDoNotDecideAboutOrigins(t *testing.T) {
 		for _, c := range []struct{ origin, shared []string }{
 			{nil, nil},
 			{[]string{"http://localhost:3000"}, []string{"http://localhost:3000"}},
-			{[]string{"https://elsewhere.example"}, nil}, // with a key
+			{[]string{"https://elsewhere.example"}, nil}, // served because it has a key
 		} {
 			w := g.askFrom("127.0.0.1", "/v1/chat/completions", "x", http.Header{"Origin": c.origin, "Authorization": {"Bearer ada"}})
 			if w.Code != http.StatusOK || !slices.Equal(w.Header()["Access-Control-Allow-Origin"], c.shared) {

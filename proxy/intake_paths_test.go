@@ -16,7 +16,7 @@ import (
 	"kvca/router"
 )
 
-func TestAWrongPathIsAnsweredWithTheOneThatWasMeant(t *testing.T) {
+func TestErrorForAWrongPathSuggestsTheIntendedOne(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1, with(func(c *rigConfig) { c.Paths = []string{"/run"} }))
 		for path, want := range map[string]string{
@@ -49,7 +49,7 @@ func TestPollOfAVideoJobSaysThatItIsNotSupported(t *testing.T) {
 	})
 }
 
-func TestPathOfTheOperatorReplacesALaterRoute(t *testing.T) {
+func TestOperatorsPathOverridesABuiltInRoute(t *testing.T) {
 	viaHTTPAndPicker(t, "finish_session", func(f *rig) {
 		f.add("a", chatAnswer).route("/finish_session", answers(200, "text/plain", "the engine's own"))
 		f.want(f.ask("/finish_session?session_id=s", "{}"), 200, "the engine's own")
@@ -69,7 +69,7 @@ func TestOllamasPullIsSentToEachServer(t *testing.T) {
 	})
 }
 
-func TestWhatEnginesGetOfPathAndBody(t *testing.T) {
+func TestPathAndBodyThatEnginesReceive(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) {
 			c.PathPrefixes = []string{"/llm", "/openai/deployments/*"}
@@ -99,14 +99,15 @@ func TestWhatEnginesGetOfPathAndBody(t *testing.T) {
 	})
 }
 
-// ollamaChat is a body for Ollama, whose answer is streamed unless it says otherwise.
+// ollamaChat returns a chat body for Ollama, which streams its response unless options disable
+// that.
 func ollamaChat(options string, messages ...string) string {
 	var body map[string]json.RawMessage
-	_ = json.Unmarshal([]byte(chat(messages...)), &body) // it is one
+	_ = json.Unmarshal([]byte(chat(messages...)), &body) // chat returns valid JSON
 	return `{"model":"m",` + options + `"messages":` + string(body["messages"]) + `}`
 }
 
-// ndjson answers lines, each flushed; afterwards then is called.
+// ndjson returns a handler that writes and flushes each line, and then calls then.
 func ndjson(lines []string, then func()) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)
@@ -174,7 +175,7 @@ func TestTextsForEnginesStayWhereTheirPrefixIs(t *testing.T) {
 	}
 }
 
-// SGLang's prompt has another name at the same path.
+// On the same path, /generate, SGLang calls the prompt field "text".
 func TestSGLangsOwnPromptIsMatchedToo(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
@@ -188,12 +189,12 @@ func TestSGLangsOwnPromptIsMatchedToo(t *testing.T) {
 	})
 }
 
-func TestAnErrorInALineIsCountedAndKeepsItsText(t *testing.T) {
+func TestNDJSONErrorIsCountedAndKeepsItsMessage(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		g.engines[0].answer(ndjson([]string{ollamaChunk, `{"error":"out of memory"}`}, nil))
 		resp := g.post("/api/chat", ollamaChat("", "hi"))
-		text, _ := io.ReadAll(resp.Body) // it is cut
+		text, _ := io.ReadAll(resp.Body) // the stream is disconnected
 		resp.Body.Close()
 		if last, _ := strings.CutPrefix(string(text), ollamaChunk+"\n"); !strings.HasPrefix(last, `{"error":"The backend failed before its stream was complete: out of memory"`) {
 			t.Errorf("the stream is %q", text)
@@ -204,7 +205,7 @@ func TestAnErrorInALineIsCountedAndKeepsItsText(t *testing.T) {
 	})
 }
 
-func TestABrokenStreamOfLinesEndsInALine(t *testing.T) {
+func TestBrokenNDJSONStreamEndsWithAnErrorLine(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		g.engines[0].answer(ndjson([]string{ollamaChunk}, func() { panic(http.ErrAbortHandler) }))
@@ -250,7 +251,7 @@ func TestOllamasOtherPaths(t *testing.T) {
 			b, _ := io.ReadAll(r.Body)
 			io.WriteString(w, saying(r.URL.Path+" "+string(b)))
 		})
-		// A name without a tag has the default one.
+		// A model name without a tag gets the default tag.
 		for _, path := range []string{"/api/show", "/api/embed", "/api/embeddings"} {
 			if got := g.expect(200, path, `{"model":"llama3"}`); got != saying(path+` {"model":"llama3:latest"}`) {
 				t.Errorf("%s: %s", path, got)
@@ -312,7 +313,7 @@ func (g *rig) statusOf(id string) backend.Status {
 	return backend.Status{}
 }
 
-func TestAGatewayIsNoBackendOfItself(t *testing.T) {
+func TestGatewayCannotBeItsOwnBackend(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		g.addGateway("self", g)
@@ -327,8 +328,8 @@ func TestAGatewayIsNoBackendOfItself(t *testing.T) {
 	})
 }
 
-// Each of two gateways has the other one as a backend: what one can't serve goes to the
-// other, and not back.
+// Two gateways have each other as a backend. A request that one cannot serve goes to the other, but
+// must not come back.
 func TestARequestDoesNotComeBackThroughAnotherGateway(t *testing.T) {
 	longtest.SkipIfShort(t)
 	first, second := newRig(t, 0, onLoopback), newRig(t, 1, onLoopback)
@@ -342,7 +343,7 @@ func TestARequestDoesNotComeBackThroughAnotherGateway(t *testing.T) {
 	first.await("the second gateway is a backend of the first", func() bool { return len(first.statusOf("second").Models) == 1 })
 	second.addGateway("first", first)
 	second.await("and the other way round", func() bool { return len(second.statusOf("first").Models) == 1 })
-	for range 10 { // some of them go to the first gateway again, which refuses them
+	for range 10 { // some loop back to the first gateway, which rejects them
 		first.expect(http.StatusOK, "/v1/chat/completions", chat("hi"), "CDN-Loop", `elsewhere; a="b"`)
 	}
 	names := strings.Split(strings.Join(*passed.Load(), ","), ", ")
@@ -363,7 +364,7 @@ func TestARequestDoesNotComeBackThroughAnotherGateway(t *testing.T) {
 	}
 }
 
-func TestRequestsThatComeBackAreRefused(t *testing.T) {
+func TestLoopingRequestsAreRejected(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		var own atomic.Value

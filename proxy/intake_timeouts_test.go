@@ -28,7 +28,7 @@ import (
 	"kvca/router"
 )
 
-// certified is a TLS configuration with a certificate of its own.
+// certified returns a TLS configuration with a self-signed certificate.
 func certified(t *testing.T) *tls.Config {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -52,7 +52,7 @@ func (b *rig) connect(port int) net.Conn {
 	return c
 }
 
-// served reports whether another client is served at once.
+// served checks that another client is served at once.
 func (b *rig) served() {
 	b.Helper()
 	c := b.connect(80)
@@ -69,8 +69,8 @@ func (b *rig) served() {
 	}
 }
 
-// drip sends a text byte by byte until all is sent or the connection is gone, which
-// the function that it returns waits for.
+// drip sends text byte by byte in the background, until all is sent or the connection closes. The
+// returned function waits for that.
 func drip(c net.Conn, text string, every time.Duration) func() {
 	done := make(chan struct{})
 	go func() {
@@ -85,14 +85,14 @@ func drip(c net.Conn, text string, every time.Duration) func() {
 	return func() { <-done }
 }
 
-// ended waits for the end of a connection and says what came before it, and when.
+// ended reads until the connection closes, and returns the text and the time that this took.
 func ended(c net.Conn) (text string, after time.Duration) {
 	began := time.Now()
 	all, _ := io.ReadAll(c)
 	return string(all), time.Since(began)
 }
 
-func TestHeadersThatDripAreCutOff(t *testing.T) {
+func TestSlowHeadersTimeOut(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		b := newRig(t, 1, withProductDefaults)
 		c := b.connect(80)
@@ -101,7 +101,7 @@ func TestHeadersThatDripAreCutOff(t *testing.T) {
 		if text, after := ended(c); after < headerTimeout || after > headerTimeout+time.Second || strings.Contains(text, "200") {
 			b.Errorf("%q after %v", text, after)
 		}
-		// And behind a whole request too.
+		// The timeout also applies to the second request on a connection.
 		c = b.connect(80)
 		io.WriteString(c, strings.Replace(post1("Content-Length: 27\r\n", smallChat), "close", "keep-alive", 1))
 		resp, err := http.ReadResponse(bufio.NewReader(c), nil)
@@ -116,7 +116,7 @@ func TestHeadersThatDripAreCutOff(t *testing.T) {
 	})
 }
 
-func TestBodiesThatDripAreCutOff(t *testing.T) {
+func TestSlowBodiesTimeOut(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		b := newRig(t, 1, withProductDefaults)
 		limits := b.proxy.config()
@@ -135,7 +135,7 @@ func TestBodiesThatDripAreCutOff(t *testing.T) {
 	})
 }
 
-// Clients may hold connections, for a while, and disturb nobody.
+// Idle connections do not delay other clients, and are closed after the idle timeout.
 func TestManyIdleConnectionsAreClosed(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		b := newRig(t, 1, withProductDefaults)
@@ -158,7 +158,8 @@ func TestManyIdleConnectionsAreClosed(t *testing.T) {
 	})
 }
 
-// flood answers a stream that does not end before its reader has gone.
+// flood answers a streaming request with an endless stream, and sends the time of the reader's
+// disconnect to gone.
 func flood(gone chan<- time.Time) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if body, _ := io.ReadAll(r.Body); !strings.Contains(string(body), "stream") {
@@ -175,7 +176,7 @@ func flood(gone chan<- time.Time) http.HandlerFunc {
 	}
 }
 
-func TestReadersThatAreSlowAreCutOff(t *testing.T) {
+func TestSlowReadersAreDisconnected(t *testing.T) {
 	streamed := streamed(smallChat)
 	fields := h2Fields(":method", "POST", ":scheme", "http", ":authority", "x", ":path", "/v1/chat/completions")
 	begin2 := func(window string) string {
@@ -230,7 +231,8 @@ func TestReadersThatAreSlowAreCutOff(t *testing.T) {
 	}
 }
 
-// Streams that are begun and reset run no more handlers than streams that stay.
+// HTTP/2 streams that are opened and reset at once must not run more handlers than the stream
+// limit.
 func TestRapidResetIsBounded(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inVirtualTime(t, func(t *testing.T) {
@@ -255,7 +257,7 @@ func TestRapidResetIsBounded(t *testing.T) {
 	})
 }
 
-// Streams beyond the limit are refused, and the streams of others are not touched.
+// Streams beyond the limit are rejected, and other clients are not affected.
 func TestStreamsOfOneConnectionHaveABound(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inVirtualTime(t, func(t *testing.T) {
@@ -281,14 +283,15 @@ func TestStreamsOfOneConnectionHaveABound(t *testing.T) {
 	})
 }
 
-// Frames that cost the sender nothing end the connection before they cost us much.
+// A flood of HTTP/2 frames is cheap to send. The gateway must close the connection before the flood
+// costs it much.
 func TestFloodsOfFramesEndTheConnection(t *testing.T) {
 	longtest.SkipIfShort(t)
 	start := h2Preface + h2Frame(h2Settings, 0, 0, "")
 	for name, c := range map[string]struct {
 		begin, repeat string
 		reads         bool
-		most          int // bytes
+		most          int // bytes that the gateway may accept
 		pause         time.Duration
 	}{
 		"headers without end": {
@@ -311,7 +314,8 @@ func TestFloodsOfFramesEndTheConnection(t *testing.T) {
 				io.WriteString(conn, c.begin)
 				sent := 0
 				for ; sent < c.most; sent += len(c.repeat) {
-					conn.SetWriteDeadline(time.Now().Add(time.Minute)) // not taking it is as good
+					// A gateway that stops reading also passes.
+					conn.SetWriteDeadline(time.Now().Add(time.Minute))
 					if _, err := io.WriteString(conn, c.repeat); err != nil {
 						break
 					}
@@ -326,7 +330,7 @@ func TestFloodsOfFramesEndTheConnection(t *testing.T) {
 	}
 }
 
-// With TLS, connections may wait for their first request as they may without.
+// As without TLS, a connection may stay idle until the idle timeout before its first request.
 func TestATLSConnectionMayWaitForItsFirstRequest(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		b := newRig(t, 1, withProductDefaults)
@@ -354,7 +358,7 @@ func TestATLSConnectionMayWaitForItsFirstRequest(t *testing.T) {
 			}
 			io.Copy(io.Discard, resp.Body)
 		}
-		// Headers that have begun may not wait, nor may a handshake.
+		// Once the headers or the TLS handshake have begun, the shorter header timeout applies.
 		s = secure(b.connect(443), "http/1.1")
 		time.Sleep(time.Minute)
 		io.WriteString(s, chatLine)
@@ -370,7 +374,7 @@ func TestATLSConnectionMayWaitForItsFirstRequest(t *testing.T) {
 		if _, after := ended(c); after > idleTimeout {
 			b.Errorf("a connection without a handshake: %v", after)
 		}
-		// HTTP/2 has pauses of its own.
+		// Pauses between HTTP/2 requests must not trigger the header timeout.
 		s = secure(b.connect(443), "h2")
 		io.WriteString(s, h2Preface+h2Frame(h2Settings, 0, 0, ""))
 		for i := range uint32(3) {
@@ -384,8 +388,10 @@ func TestATLSConnectionMayWaitForItsFirstRequest(t *testing.T) {
 	})
 }
 
-// A prefill leg that outlasts the answer delays its end in the same way.
-func TestWriteIdleCutsNoClientThatWaitsForTheEngine(t *testing.T) {
+// WriteIdle limits how long a write to the client may block, so it must not expire while the
+// gateway waits for the engine. Such a wait also occurs when a prefill request outlasts the decode
+// response.
+func TestWriteIdleDoesNotDisconnectAClientThatWaitsForTheEngine(t *testing.T) {
 	const writeIdle = time.Second
 	stream := streamAPIs["chat"]
 	for name, c := range map[string]struct {
@@ -413,7 +419,7 @@ func TestWriteIdleCutsNoClientThatWaitsForTheEngine(t *testing.T) {
 	}
 }
 
-// serveVersion serves a handler at http://front, and makes the fleet's client use that HTTP version.
+// serveVersion serves h at http://front, and makes the rig's client use the given HTTP version.
 func (f *rig) serveVersion(version int, h http.Handler) {
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(version == 1)
@@ -434,7 +440,8 @@ func (d deadlineCounter) SetWriteDeadline(t time.Time) error {
 	return http.NewResponseController(d.ResponseWriter).SetWriteDeadline(t)
 }
 
-// Each deadline of an HTTP/2 stream wakes the connection's goroutine.
+// Setting a deadline on an HTTP/2 stream wakes the connection's goroutine, which is too costly for
+// each token.
 func TestStreamSetsNoWriteDeadlineForEachToken(t *testing.T) {
 	stream := streamAPIs["chat"]
 	for _, version := range []int{1, 2} {
@@ -450,9 +457,8 @@ func TestStreamSetsNoWriteDeadlineForEachToken(t *testing.T) {
 	}
 }
 
-// Clients who announce bodies and send none must not take the budget from those
-// who send theirs.
-func TestAnnouncedBodiesBookNothing(t *testing.T) {
+// Clients that declare a Content-Length but send no body must not use up the body memory budget.
+func TestUnsentBodiesReserveNoMemory(t *testing.T) {
 	longtest.SkipIfShort(t)
 	g := newRig(t, 1, onLoopback, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxBodyBytes, c.BodyBudget = 1<<20, 4<<20 })
 	for range 100 {
@@ -467,9 +473,8 @@ func TestAnnouncedBodiesBookNothing(t *testing.T) {
 	g.expect(200, "/v1/chat/completions", chat(long(1, 400_000)))
 }
 
-// What no HTTP status can be, and a change of protocols that nobody asked for, is
-// a broken connection: the request moves on.
-func TestAnswersThatAreNoneMoveOn(t *testing.T) {
+// An invalid status code or an unrequested protocol switch counts as a broken connection.
+func TestInvalidStatusLineIsRetriedElsewhere(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, line := range []string{"099 X", "000 X", "101 Switching Protocols"} {
 		t.Run(line, func(t *testing.T) {
@@ -495,15 +500,14 @@ func TestAnswersThatAreNoneMoveOn(t *testing.T) {
 	}
 }
 
-// A backend that dies with more requests in flight than the budget of retries
-// has room for: none of its clients notices.
-func TestADyingBackendIsNoticedByNobody(t *testing.T) {
+// A backend dies with more requests in flight than the retry budget allows. All must still succeed.
+func TestDyingBackendFailsNoRequest(t *testing.T) {
 	longtest.SkipIfShort(t)
 	g := newRig(t, 2, onLoopback)
 	const requests = 300
 	all := make(chan struct{})
 	goOn := sync.OnceFunc(func() { close(all) })
-	defer goOn() // or a failure here would leave the engines waiting
+	defer goOn() // otherwise a test failure would leave the engines waiting
 	for i, e := range g.engines {
 		e.answer(func(w http.ResponseWriter, r *http.Request) {
 			simtest.Receive(t, all)
@@ -539,7 +543,7 @@ func (g *rig) expectQuietly(status int, body string) {
 	}
 }
 
-func TestAResponseIsFoundAgainAfterItsBackendWas(t *testing.T) {
+func TestStoredResponseIsFoundAgainAfterItsBackendIsReadded(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		e := g.engines[0]
@@ -563,7 +567,7 @@ func TestAResponseIsFoundAgainAfterItsBackendWas(t *testing.T) {
 	})
 }
 
-func TestNoPathReachesTheEngineThroughAResponse(t *testing.T) {
+func TestPathTraversalAfterAResponseIDDoesNotReachTheEngine(t *testing.T) {
 	g := newRig(t, 1, onLoopback)
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, `{"id":"resp_1"}`) })
 	g.expect(200, "/v1/responses", `{"model":"m","input":"hi"}`)
@@ -596,7 +600,7 @@ func TestEncodedBodiesAreRefusedClearly(t *testing.T) {
 	})
 }
 
-func TestAnEmptyStreamTeachesNothing(t *testing.T) {
+func TestEmptyStreamAddsNothingToTheBlockMap(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		g.engines[0].answer(sse(nil, nil))

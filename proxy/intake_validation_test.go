@@ -27,10 +27,9 @@ import (
 	"kvca/router"
 )
 
-// Bad input of every kind gets the right status and a stable code in the shape
-// of the endpoint's API; no engine sees it, and nothing is logged as an error
-// (the rig checks that).
-func TestBadInputIsRefusedInShape(t *testing.T) {
+// Each kind of bad input gets the right status and a stable code in the error format of the
+// endpoint's API. No engine sees the request, and the rig checks that no error is logged.
+func TestBadInputIsRejectedInTheAPIsErrorFormat(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		deep := strings.Repeat("[", 300) + strings.Repeat("]", 300)
@@ -76,8 +75,8 @@ func TestBadInputIsRefusedInShape(t *testing.T) {
 	})
 }
 
-// What messages contain is the engine's to judge.
-func TestWhatEnginesJudgePasses(t *testing.T) {
+// The gateway leaves the validation of messages and parameters to the engine.
+func TestMessageValidationIsLeftToTheEngine(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		for _, body := range []string{
@@ -158,7 +157,7 @@ func TestUnknownPathsAndMethods(t *testing.T) {
 	})
 }
 
-func TestRequestIDsThatAreUnfitAreReplaced(t *testing.T) {
+func TestInvalidRequestIDsAreReplaced(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		for _, id := range []string{strings.Repeat("x", 200), "two words"} {
@@ -171,7 +170,7 @@ func TestRequestIDsThatAreUnfitAreReplaced(t *testing.T) {
 	})
 }
 
-// Anthropic's clients look for the id under a name of their own.
+// Anthropic's clients read the ID from the header Request-Id.
 func TestTheRequestIDHasTheNameThatTheClientLooksFor(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
@@ -203,8 +202,8 @@ func TestTheRequestIDHasTheNameThatTheClientLooksFor(t *testing.T) {
 	})
 }
 
-// The gateway stops reading a header that has no end. The request is written by hand, since
-// net/http's client closes the connection under the response when a write fails.
+// The gateway stops reading an endless header. The test writes the request to the socket directly,
+// since net/http's client closes the connection after a failed write and can lose the response.
 func TestHeadersHaveABound(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		statuses := newRig(t, 1).raw(chatLine + "\r\nX-Big: " + strings.Repeat("x", 200<<10))
@@ -214,8 +213,8 @@ func TestHeadersHaveABound(t *testing.T) {
 	})
 }
 
-// A model is known as long as a backend that served it is configured: 503 while
-// all are down, never 404.
+// A model stays known while a backend that served it is configured. If all its backends are down,
+// clients get 503 and never 404.
 func TestAModelWhoseBackendsAreDownStaysKnown(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 2)
@@ -234,7 +233,7 @@ func TestAModelWhoseBackendsAreDownStaysKnown(t *testing.T) {
 		if err := g.pool.Remove("e1"); err != nil {
 			t.Fatal(err)
 		}
-		// With no model known at all nobody can say that this one does not exist.
+		// While no model is known at all, the gateway cannot claim that this model does not exist.
 		if code := codeOf(t, g.expect(503, "/v1/chat/completions", chat("hi"))); code != "no_backend" {
 			t.Errorf("code %s", code)
 		}
@@ -324,7 +323,7 @@ func TestGoSDKGetsKeepalivesWithoutEmptyLines(t *testing.T) {
 		for header, want := range map[[2]string]string{
 			{"User-Agent", "OpenAI/Go 3.42.0"}:     ": waiting\ndata:",
 			{"X-Stainless-Lang", "go"}:             ": waiting\ndata:",
-			{"User-Agent", "OpenAI/Python 3.76.1"}: "data:", // a reply lacks its empty lines
+			{"User-Agent", "OpenAI/Python 3.76.1"}: "data:", // reply.text omits keep-alives with empty lines
 		} {
 			if r := f.ask(chatPath, streamed(chat("hi")), header[:]...); !strings.HasPrefix(r.text, want) {
 				f.Errorf("%v gets %q, want it to begin with %q", header, r.text, want)
@@ -372,7 +371,7 @@ func TestBodyThatSGLangWouldUnpackIsRefusedAsCompressed(t *testing.T) {
 	})
 }
 
-func TestSwitchedOffTokenAPIIsAMissingPathAndNoWrongKey(t *testing.T) {
+func TestDisabledTokenAPIIsReportedAsAMissingPathNotAWrongKey(t *testing.T) {
 	inVirtualFleet(t, "", func(f *rig) {
 		const path = "/inference/v1/generate"
 		f.add("a", chatAnswer).route(path, answers(403, "application/json",
@@ -394,7 +393,7 @@ func TestFailedScrapeOfTheNodeIsReadable(t *testing.T) {
 	}
 }
 
-func TestEveryCopyOfABodyNeedsRoomInTheBudget(t *testing.T) {
+func TestEveryCopyOfABodyCountsTowardTheBudget(t *testing.T) {
 	longtest.SkipIfShort(t)
 	const size = 3 << 20
 	padding := strings.Repeat("x", size)
@@ -416,8 +415,10 @@ func TestEveryCopyOfABodyNeedsRoomInTheBudget(t *testing.T) {
 			f.atRest()
 			other := f.open("GET /", "", "")
 			defer other.close()
-			f.must(other.call.Body.BookCopies(int(f.proxy.config().BodyBudget) - size - 1024)) // the body fits beside them, and no copy of it
-			if got := f.ask(c.path, c.body, "Content-Type", c.kind); c.body == form {          // it is not parsed, and is edited in its own buffer
+			// The rest of the budget fits the body, but no copy of it.
+			f.must(other.call.Body.BookCopies(int(f.proxy.config().BodyBudget) - size - 1024))
+			// A form is not parsed and is edited in place, so it needs no copy.
+			if got := f.ask(c.path, c.body, "Content-Type", c.kind); c.body == form {
 				f.want(got, 200)
 			} else {
 				f.want(got, 503, "gateway_busy")
@@ -431,7 +432,7 @@ func TestEveryCopyOfABodyNeedsRoomInTheBudget(t *testing.T) {
 	}
 }
 
-func TestBodyWithoutTransferFieldsCountsBesideTheClients(t *testing.T) {
+func TestCopyWithoutTransferFieldsCountsTowardTheBodyBudget(t *testing.T) {
 	const size = 3 << 20
 	inVirtualFleet(t, "guarded", func(f *rig) {
 		f.start("a", delayed(time.Minute, chatAnswer)).route("/version", answersJSON(`{"version":"0.32.0"}`))
@@ -446,7 +447,7 @@ func TestBodyWithoutTransferFieldsCountsBesideTheClients(t *testing.T) {
 	})
 }
 
-// formOf is a form of fields, in order; a name that begins with @ is a file.
+// formOf returns a multipart form with the fields in order. A name that begins with @ is a file.
 func formOf(t testing.TB, fields ...string) (body, kind string) {
 	t.Helper()
 	var b bytes.Buffer
@@ -539,9 +540,9 @@ func TestSpeechAndTheLikeAreRoutedByModel(t *testing.T) {
 	})
 }
 
-// A key that may not use all models can't hide one in a part that the gateway and an engine
-// read in two ways.
-func TestFormsThatCanBeReadInTwoWaysAreRefusedWhereModelsAreRestricted(t *testing.T) {
+// A key that is restricted to some models must not hide another model in a part that the gateway
+// and an engine parse differently.
+func TestAmbiguousFormsAreRejectedIfModelsAreRestricted(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1, with(func(c *rigConfig) { c.Tenants = people{"key": {Name: "acme", Models: []string{"m"}}} }))
 		send := func(status int, body string) string {
@@ -567,6 +568,6 @@ func TestFormsThatCanBeReadInTwoWaysAreRefusedWhereModelsAreRestricted(t *testin
 				t.Errorf("%s: code %s", part, code)
 			}
 		}
-		send(400, strings.Replace(model, "--b", "--b \t\r\n\r\nx\r\n--b", 1)+"--b\r\n") // has no end
+		send(400, strings.Replace(model, "--b", "--b \t\r\n\r\nx\r\n--b", 1)+"--b\r\n") // no closing boundary
 	})
 }

@@ -88,7 +88,7 @@ func TestPickerChoosesAddresses(t *testing.T) {
 	}, with(func(c *rigConfig) { c.PickerFallbacks = 2 }))
 }
 
-func TestPickerStreamsEndWithoutLoad(t *testing.T) {
+func TestPickerStreamsLeaveNoLoadWhenTheyEnd(t *testing.T) {
 	longtest.SkipIfShort(t)
 	type script = []*extproc.ProcessingRequest
 	post := http.Header{":method": {"POST"}, ":path": {chatPath}}
@@ -101,8 +101,8 @@ func TestPickerStreamsEndWithoutLoad(t *testing.T) {
 	for name, c := range map[string]struct {
 		sent   script
 		code   codes.Code
-		last   string // in the error, or else in the last message
-		reason string // of a refusal
+		last   string // expected in the error, or else in the last message
+		reason string // why the stream is rejected
 	}{
 		"silence":                 {nil, codes.DeadlineExceeded, "no request_headers", "no_request"},
 		"an empty message":        {script{{}}, codes.InvalidArgument, "an empty message", "malformed"},
@@ -161,7 +161,8 @@ func TestPickerStreamsEndWithoutLoad(t *testing.T) {
 	}
 }
 
-// wantRefusedStream checks that status, the log and the metric show one refused stream, or none for "".
+// wantRefusedStream checks that the status, the log and the metric show one rejected stream with
+// this reason, or none if reason is empty.
 func (f *rig) wantRefusedStream(reason string) {
 	f.Helper()
 	admin := AdminConfig{Proxy: f.proxy}
@@ -187,7 +188,7 @@ func (f *rig) wantRefusedStream(reason string) {
 	}
 }
 
-func TestPickerOnLoopbackRefusesForeignPages(t *testing.T) {
+func TestPickerOnLoopbackRejectsCrossSitePages(t *testing.T) {
 	g := newRig(t, 1, onLoopback)
 	server, err := picker.New(picker.Config{Pick: g.proxy.Pick, WriteIdle: func() time.Duration { return time.Minute }})
 	if err != nil {
@@ -216,7 +217,7 @@ func TestPickerOnLoopbackRefusesForeignPages(t *testing.T) {
 	}
 }
 
-func TestExposedPickerNamesNoBackendWithAKey(t *testing.T) {
+func TestExposedPickerNeverPicksABackendWithAnAPIKey(t *testing.T) {
 	behindDataPlane(t, "a key that comes later", func(f *rig, _ *dataPlane) {
 		f.start("keyed", status(418))
 		f.register(backend.Config{ID: "keyed", APIKey: "secret"})
@@ -228,8 +229,8 @@ func TestExposedPickerNamesNoBackendWithAKey(t *testing.T) {
 	}, with(func(c *rigConfig) { c.PickerExposed = true }))
 }
 
-// An engine that refuses at once always looks idle.
-func TestEngineThatRefusesDrawsFewRequestsViaHTTPAndPicker(t *testing.T) {
+// An engine that rejects requests at once always looks idle, so it could attract all of them.
+func TestRejectingEngineAttractsFewRequestsViaHTTPAndPicker(t *testing.T) {
 	longtest.SkipIfShort(t)
 	checkRefusingEngineDrawsFew(t, map[string]streamAPI{"chat": streamAPIs["chat"]})
 }
@@ -273,7 +274,8 @@ func TestTimeoutsEndAWaitAndOpenTheBreakerViaHTTPAndPicker(t *testing.T) {
 			"--first-output-timeout":  api.sends(api.opening+"\n", staysSilent),
 		} {
 			if name == "ollama" && strings.HasPrefix(word, "--") {
-				stalls = func(w http.ResponseWriter, r *http.Request) { // any byte of its stream is output
+				// Any byte of Ollama's stream counts as output, so send only the headers.
+				stalls = func(w http.ResponseWriter, r *http.Request) {
 					answers(200, api.contentType, "")(w, r)
 					w.(http.Flusher).Flush()
 					<-r.Context().Done()
@@ -296,7 +298,7 @@ func TestTimeoutsEndAWaitAndOpenTheBreakerViaHTTPAndPicker(t *testing.T) {
 	}
 }
 
-func TestPickerBelievesTheEndpointThatServed(t *testing.T) {
+func TestPickerCreditsTheEndpointThatActuallyServed(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, api := range streamAPIs {
 		behindDataPlane(t, name, func(f *rig, plane *dataPlane) {
@@ -364,7 +366,7 @@ func TestSkippedBackendGetsTheFollowUpOfWhatItHasServed(t *testing.T) {
 	})
 }
 
-func TestAnswerOfAnUnknownEndpointIsNotThePickedBackends(t *testing.T) {
+func TestResponseOfAnUnknownEndpointIsNotCreditedToThePickedBackend(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	for name, answer := range map[string]http.HandlerFunc{
@@ -392,8 +394,8 @@ func TestAnswerOfAnUnknownEndpointIsNotThePickedBackends(t *testing.T) {
 	}
 }
 
-// The engines send Envoy's texts in its place.
-func TestDataPlanesOwnAnswersBlameOnlyLostEngines(t *testing.T) {
+// The fake engines send the error responses that Envoy itself would generate.
+func TestDataPlaneErrorsCountOnlyAgainstUnreachableEngines(t *testing.T) {
 	longtest.SkipIfShort(t)
 	const lost = "upstream connect error or disconnect/reset before headers. reset reason: "
 	behindOwnEnvoy := func(w http.ResponseWriter, r *http.Request) {
@@ -402,7 +404,7 @@ func TestDataPlanesOwnAnswersBlameOnlyLostEngines(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		answer  http.HandlerFunc
-		failure string // that opens the breaker
+		failure string // the kind of failure that opens the breaker; "" for none
 	}{
 		"request limit":      {answers(503, "text/plain", lost+"overflow"), ""},
 		"route timeout":      {answers(504, "text/plain", "upstream request timeout"), ""},
@@ -692,7 +694,7 @@ var doorScenarios = []struct {
 	}},
 }
 
-func TestHTTPAndPickerServeAlike(t *testing.T) {
+func TestHTTPAndPickerBehaveTheSame(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, s := range doorScenarios {
 		inVirtualFleet(t, "http/"+s.name, s.run, s.options...)

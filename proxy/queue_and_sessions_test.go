@@ -23,7 +23,7 @@ import (
 	"kvca/router/queue"
 )
 
-// answerTime is no multiple of the queue's polling interval.
+// answerTime is deliberately not a multiple of the queue's polling interval.
 const answerTime = 1001 * time.Millisecond
 
 func TestQueueLeavesUnknownPathsAlone(t *testing.T) {
@@ -59,13 +59,13 @@ func TestWaitersReachTheEnginesOfARollingUpdate(t *testing.T) {
 	}
 }
 
-func TestEngineThatLacksThePathGivesItsWaitersNoRoom(t *testing.T) {
+func TestEngineWithoutThePathAddsNoCapacityForQueuedRequests(t *testing.T) {
 	inVirtualFleet(t, "only a prefill engine has the path", func(f *rig) {
 		f.add("lacks", http.NotFound)
 		lacks := f.pool.All()[0]
 		f.start("prefill", delayed(answerTime, chatAnswer))
 		f.register(backend.Config{ID: "prefill", Role: "prefill"})
-		time.Sleep(5 * answerTime) // it is as slow to tell its role
+		time.Sleep(5 * answerTime) // the probe for its role is delayed too
 		f.pool.ReportMissingPath(lacks, chatPath)
 		var pending []<-chan reply
 		for i := range 6 {
@@ -103,7 +103,7 @@ func TestQueueOrder(t *testing.T) {
 	known := chat(long(100, 4000))
 	for name, c := range map[string]struct {
 		key, body        string
-		earliest, latest time.Duration // the turn of the last one
+		earliest, latest time.Duration // in multiples of answerTime, for the last request
 	}{
 		"by arrival": {"usual", chat("new"), 10, 10},
 		"by tenant":  {"equal", chat("new"), 6, 7},
@@ -188,7 +188,7 @@ func TestWaiterTakesAnEngineThatIsNoLongerAvoided(t *testing.T) {
 	}, withQueue(1))
 }
 
-func TestWaiterWithoutBackendsDoesNotWaitOn(t *testing.T) {
+func TestQueuedRequestFailsAtOnceWhenNoBackendIsLeft(t *testing.T) {
 	inVirtualFleet(t, "the last engine of a retry is drained", func(f *rig) {
 		slow := delayed(20*time.Second, chatAnswer)
 		f.add("full", slow)
@@ -223,8 +223,8 @@ func TestEmbeddingsAndRerankingWaitAsLongAsBatches(t *testing.T) {
 	}))
 }
 
-// Without a known memory, 5,120 bytes are 100 units.
-func TestStreamPaysForTheTextThatItHasSoFar(t *testing.T) {
+// While the engine's memory size is unknown, 5,120 bytes of output count as 100 fair-share units.
+func TestStreamIsChargedForItsOutputSoFar(t *testing.T) {
 	inVirtualFleet(t, "longer than expected", func(f *rig) {
 		f.add("a", func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "text/event-stream")
@@ -248,9 +248,9 @@ func TestStreamPaysForTheTextThatItHasSoFar(t *testing.T) {
 	}, withQueue(fleet.AutoMaxActive), withRoster(tenant.Tenant{Name: "team"}))
 }
 
-// The document takes 60 kB of 100. Its questions arrive while another prompt fills the engine. The answers have no usage, which
-// would change the bytes of a token.
-func TestWaitersNeedNoRoomForADocumentThatHasBegunToRun(t *testing.T) {
+// The document takes 60 kB of a 100 kB cache. Questions about it arrive while another prompt fills
+// the engine. The responses omit usage, which would change the estimate of bytes per token.
+func TestQueuedRequestsNeedNoCapacityForAPrefixThatIsRunning(t *testing.T) {
 	inVirtualFleet(t, "a burst", func(f *rig) {
 		e := f.start("a", delayed(20*time.Second, answers(200, "application/json", `{"choices":[{"message":{"content":"a"},"finish_reason":"stop"}]}`)))
 		f.register(backend.Config{ID: "a", CacheTokens: 25_000})
@@ -283,7 +283,7 @@ func TestOnlyAvailableBackendsShowWhatLimitsThem(t *testing.T) {
 	})
 }
 
-func TestSessionIsFoundAsEachAgentNamesIt(t *testing.T) {
+func TestSessionIDIsReadFromEachAgentsFormat(t *testing.T) {
 	longtest.SkipIfShort(t)
 	type request struct {
 		member string
@@ -380,7 +380,7 @@ func TestNamedSessionStaysOnItsEngineAtAnOpenedPath(t *testing.T) {
 const (
 	heldFor       = 5 * time.Minute
 	sessionHeader = "X-Session-Id"
-	// answerWithoutUsage leaves the gateway to its own estimate of the cache.
+	// answerWithoutUsage makes the gateway rely on its own estimate of cache usage.
 	answerWithoutUsage = chunk + "data: [DONE]\n\n"
 )
 
@@ -395,7 +395,8 @@ func withSessionWait(bodyBudget int64) rigOption {
 	})
 }
 
-// fullCache is a fleet whose one cache is taken by the sessions r0 and r1, whose turns run until end is closed.
+// fullCache is a fleet with one engine, whose cache is filled by the sessions r0 and r1. Their
+// turns run until end is closed.
 type fullCache struct {
 	*rig
 	engine *virtualEngine
@@ -446,7 +447,7 @@ func (c *fullCache) finish(tenant, name string) reply {
 	return c.ask("/finish_session?session_id="+name, "", "Authorization", tenant)
 }
 
-// wantServed waits for a reply, which must be good and have been held for about that long.
+// wantServed waits for a reply, and checks that it succeeded after being queued for about held.
 func (c *fullCache) wantServed(pending <-chan reply, held time.Duration) {
 	c.Helper()
 	if r := <-pending; r.status != 200 || r.took < held || r.took > held+2*time.Second {
@@ -465,7 +466,7 @@ func (c *fullCache) setSessionWait(d time.Duration) {
 	c.must(c.proxy.Reconfigure(cfg))
 }
 
-func TestHeldTurnIsServedWhenItsWaitEnds(t *testing.T) {
+func TestQueuedTurnIsServedWhenItsWaitEnds(t *testing.T) {
 	longtest.SkipIfShort(t)
 	const at = time.Minute
 	for name, c := range map[string]struct {
@@ -493,7 +494,7 @@ func TestHeldTurnIsServedWhenItsWaitEnds(t *testing.T) {
 	}
 }
 
-func TestShortRequestsAndQuestionsPassHeldSessions(t *testing.T) {
+func TestShortRequestsAndQuestionsBypassQueuedSessions(t *testing.T) {
 	inFullCache(t, "", 1<<30, func(c *fullCache) {
 		pending := c.session("usual", "held", "")
 		c.wantServed(c.turn("usual", "short", chat(long(100, 1000), "a", "q")), 0)
@@ -504,7 +505,7 @@ func TestShortRequestsAndQuestionsPassHeldSessions(t *testing.T) {
 	})
 }
 
-func TestSampleFollowsItsGroupPastOtherWaiters(t *testing.T) {
+func TestSampleOfAnAdmittedPromptOvertakesOtherQueuedSessions(t *testing.T) {
 	inFullCache(t, "", 1<<30, func(c *fullCache) {
 		task := chat(long(100, 19_900) + "takes long")
 		first := c.turn("usual", "sample-1", task)
@@ -521,11 +522,12 @@ func TestSampleFollowsItsGroupPastOtherWaiters(t *testing.T) {
 	})
 }
 
-func TestHeldSessionsEnterByClass(t *testing.T) {
+func TestQueuedSessionsAreAdmittedByPriorityClass(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inFullCache(t, "", 1<<30, func(c *fullCache) {
 		usual := c.session("usual", "early", "")
-		time.Sleep(time.Minute) // more than the wait after which the queue of requests forgets classes
+		// After this long, the request queue would ignore priority classes.
+		time.Sleep(time.Minute)
 		first := c.session("first", "late", "")
 		c.finish("usual", "r0")
 		c.wantServed(first, 0)
@@ -533,7 +535,7 @@ func TestHeldSessionsEnterByClass(t *testing.T) {
 	})
 }
 
-func TestTurnBeyondTheBoundOfHeldBodiesIsServed(t *testing.T) {
+func TestTurnIsServedIfQueuedBodiesExceedTheirLimit(t *testing.T) {
 	inFullCache(t, "", heldBudgetParts*40_000, func(c *fullCache) {
 		pending := c.session("usual", "held", "")
 		c.wantServed(c.session("usual", "too many", ""), 0)
@@ -546,7 +548,7 @@ func TestTurnBeyondTheBoundOfHeldBodiesIsServed(t *testing.T) {
 	})
 }
 
-func TestClientThatLeavesGivesUpItsWait(t *testing.T) {
+func TestDisconnectedClientLeavesTheSessionQueue(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inFullCache(t, "", 1<<30, func(c *fullCache) {
 		c.http = &http.Client{Transport: c.http.Transport, Timeout: time.Minute}
@@ -560,7 +562,7 @@ func TestClientThatLeavesGivesUpItsWait(t *testing.T) {
 	})
 }
 
-func TestHeldStreamGetsKeepalives(t *testing.T) {
+func TestQueuedStreamGetsKeepalives(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inFullCache(t, "", 1<<30, func(c *fullCache) {
 		if strings.Contains(c.Name(), "picker") {
@@ -605,7 +607,7 @@ func TestFinishSessionNeedsAName(t *testing.T) {
 	})
 }
 
-func TestHeldTurnMovesToTheFallbackModel(t *testing.T) {
+func TestQueuedTurnMovesToTheFallbackModel(t *testing.T) {
 	inFullCache(t, "its engine is drained", 1<<30, func(c *fullCache) {
 		cfg := c.proxy.config().Config
 		cfg.Fallbacks = map[string][]string{"m": {"small"}}
@@ -618,7 +620,7 @@ func TestHeldTurnMovesToTheFallbackModel(t *testing.T) {
 	})
 }
 
-func TestHeldTurnWithoutABackendCountsAsReleased(t *testing.T) {
+func TestQueuedTurnWithoutABackendCountsAsReleased(t *testing.T) {
 	inFullCache(t, "its engine is drained", 1<<30, func(c *fullCache) {
 		held := c.session("usual", "late", "")
 		time.Sleep(10 * time.Second)
@@ -662,15 +664,15 @@ func TestStudyAutoHoldsNoTurnOfThePicker(t *testing.T) {
 	}, withAuto)
 }
 
-func TestTurnThatFitsNoContextIsNotHeld(t *testing.T) {
+func TestTurnThatFitsNoContextIsNotQueued(t *testing.T) {
 	inFullCache(t, "", 1<<30, func(c *fullCache) {
 		c.engine.route("/v1/models", answersJSON(`{"data":[{"id":"m","max_model_len":3000}]}`))
 		backend.ReadModels(c.pool.Backends())
-		c.wantServed(c.session("usual", "too long", ""), 0) // the engine judges it
+		c.wantServed(c.session("usual", "too long", ""), 0) // the engine decides whether it fits
 	})
 }
 
-// revocable is people whose keys can all be revoked.
+// revocable is a set of tenants whose keys can all be revoked.
 type revocable struct {
 	people
 	isRevoked atomic.Bool
@@ -683,7 +685,7 @@ func (r *revocable) FindAgain(h http.Header) (*tenant.Tenant, error) {
 	return r.people.FindAgain(h)
 }
 
-func TestHeldTurnEndsWithItsKey(t *testing.T) {
+func TestQueuedTurnEndsWhenItsKeyIsRevoked(t *testing.T) {
 	inFullCache(t, "", 1<<30, func(c *fullCache) {
 		keys := &revocable{people: c.proxy.env.CurrentTenants().(people)}
 		c.proxy.RequireKeys(keys)

@@ -22,7 +22,8 @@ import (
 	"kvca/proxy/status/observe"
 )
 
-// abortedAnswer is an answer as vLLM 0.32 ends it at an abort. The client may have begun of it.
+// abortedAnswer is a response that vLLM 0.32 aborts. begun is the part before the abort, which the
+// client may already have received.
 type abortedAnswer struct {
 	path, request, contentType string
 	begun, end                 string
@@ -40,12 +41,12 @@ func messageEnd(reason string, tokens int) string {
 const plainJSON = "application/json"
 
 var (
-	// abortedStreams have had output.
+	// abortedStreams are aborted after they have produced output.
 	abortedStreams = map[string]abortedAnswer{
 		"chat":     {chatPath, streamAPIs["chat"].body("hi"), eventStream, roleChunk + chunk, chatEnd("abort")},
 		"messages": {"/v1/messages", streamAPIs["messages"].body("hi"), eventStream, streamAPIs["messages"].opening + streamAPIs["messages"].token, messageEnd("null", 21)},
 	}
-	// abortedUnsent have none that a client must have seen.
+	// abortedUnsent are aborted before the client must have seen any output.
 	abortedUnsent = map[string]abortedAnswer{
 		"waiting chat":       {chatPath, streamAPIs["chat"].body("hi"), eventStream, roleChunk, "data: [DONE]\n\n"},
 		"waiting completion": {"/v1/completions", `{"model":"m","prompt":"hi","stream":true}`, eventStream, "", "data: [DONE]\n\n"},
@@ -59,7 +60,8 @@ var (
 	}
 )
 
-// serve sends the beginning, calls atAbort a second later, and sends the end in pieces of a few bytes.
+// serve sends the beginning, calls atAbort a second later, and sends the end in pieces of a few
+// bytes.
 func (a abortedAnswer) serve(atAbort func()) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		answers(200, a.contentType, a.begun)(w, r)
@@ -74,7 +76,7 @@ func (a abortedAnswer) serve(atAbort func()) http.HandlerFunc {
 	}
 }
 
-// addStopping adds an engine that aborts its answer, and fails its health check a moment later.
+// addStopping adds an engine that aborts its response, and fails its health check 300 ms later.
 func (f *rig) addStopping(a abortedAnswer) *virtualEngine {
 	var e *virtualEngine
 	e = f.add("a", a.serve(func() {
@@ -104,7 +106,7 @@ func (f *rig) wantMetrics(lines ...string) {
 	}
 }
 
-// wantCounts is wantMetrics, and wants the backend a to have so many errors.
+// wantCounts calls wantMetrics, and also checks the error count of the backend "a".
 func (f *rig) wantCounts(errors int64, lines ...string) {
 	f.Helper()
 	f.wantMetrics(lines...)
@@ -131,7 +133,7 @@ func TestStreamThatAStoppingEngineAbortsEndsWithAnError(t *testing.T) {
 	}
 }
 
-func TestAnswerThatAStoppingEngineAbortsUnsentMovesOn(t *testing.T) {
+func TestUnsentResponseThatAStoppingEngineAbortsIsRetriedElsewhere(t *testing.T) {
 	for name, a := range abortedUnsent {
 		inVirtualFleet(t, name, func(f *rig) {
 			f.addStopping(a)
@@ -152,7 +154,7 @@ func TestAnswerThatAStoppingEngineAbortsUnsentMovesOn(t *testing.T) {
 	}
 }
 
-func TestShortRankingThatBreaksMovesOn(t *testing.T) {
+func TestShortRankingResponseThatBreaksIsRetriedElsewhere(t *testing.T) {
 	inVirtualFleet(t, "", func(f *rig) {
 		f.add("a", delayed(time.Second, func(w http.ResponseWriter, r *http.Request) {
 			answersJSON(`{"id":`)(w, r)
@@ -164,7 +166,7 @@ func TestShortRankingThatBreaksMovesOn(t *testing.T) {
 	})
 }
 
-func TestAnswerTooLongToHoldIsCutAtAnAbort(t *testing.T) {
+func TestResponseTooLongToBufferIsDisconnectedAtAnAbort(t *testing.T) {
 	longtest.SkipIfShort(t)
 	a := abortedUnsent["whole chat"]
 	a.begun = strings.Replace(a.begun, `"content":"`, `"content":"`+strings.Repeat("a", 2<<20), 1)
@@ -176,7 +178,7 @@ func TestAnswerTooLongToHoldIsCutAtAnAbort(t *testing.T) {
 	})
 }
 
-func TestAbortThatWasSentPastTheGatewayPassesUnchanged(t *testing.T) {
+func TestAbortSentDirectlyToTheEnginePassesUnchanged(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, all := range []map[string]abortedAnswer{abortedStreams, abortedUnsent} {
 		for name, a := range all {
@@ -198,8 +200,8 @@ func TestAbortThatWasSentPastTheGatewayPassesUnchanged(t *testing.T) {
 	}
 }
 
-// With --shutdown-timeout vLLM passes its health checks to the end.
-func TestOneTokenTellsWhetherVLLMIsStopping(t *testing.T) {
+// With --shutdown-timeout, vLLM passes its health checks until it exits.
+func TestOneTokenProbeDetectsThatVLLMIsStopping(t *testing.T) {
 	a := abortedStreams["chat"]
 	for name, c := range map[string]struct {
 		testRequest http.HandlerFunc
@@ -234,8 +236,8 @@ func TestOneTokenTellsWhetherVLLMIsStopping(t *testing.T) {
 	}
 }
 
-// Kubernetes removes a pod from its service when it sends the signal.
-func TestEngineThatHasLeftThePoolIsFoundStopping(t *testing.T) {
+// Kubernetes removes a pod from its Service at the same time as it sends SIGTERM.
+func TestStopIsDetectedAfterTheEngineHasLeftThePool(t *testing.T) {
 	a := abortedStreams["chat"]
 	inVirtualFleet(t, "", func(f *rig) {
 		f.addStopping(a)
@@ -245,8 +247,8 @@ func TestEngineThatHasLeftThePoolIsFoundStopping(t *testing.T) {
 	})
 }
 
-// A client that reads slowly reaches the abort when another process already answers at that address.
-func TestAbortOfAnEngineThatHasRestartedSinceIsBroken(t *testing.T) {
+// By the time a slow client reads up to the abort, a new engine process already serves the address.
+func TestAbortBeforeAnEngineRestartCountsAsABrokenStream(t *testing.T) {
 	a := abortedStreams["chat"]
 	inVirtualFleet(t, "", func(f *rig) {
 		startedAt := func(at time.Time) http.HandlerFunc {
@@ -265,7 +267,7 @@ func TestAbortOfAnEngineThatHasRestartedSinceIsBroken(t *testing.T) {
 	})
 }
 
-func TestAbortThatEnginesRefusedExcusesNoStop(t *testing.T) {
+func TestRejectedAbortCommandDoesNotHideAStoppingEngine(t *testing.T) {
 	a := abortedStreams["chat"]
 	inVirtualFleet(t, "", func(f *rig) {
 		f.addStopping(a).route("/pause", status(404))
@@ -292,7 +294,7 @@ func TestRegularEndIsNotDelayed(t *testing.T) {
 	}
 }
 
-func TestEnginesErrorBehindOutputBecomesTheGatewaysUnlessTheRequestCausedIt(t *testing.T) {
+func TestEngineErrorAfterOutputIsReplacedUnlessTheRequestCausedIt(t *testing.T) {
 	for name, api := range streamAPIs {
 		viaHTTPAndPicker(t, name+", internal", func(f *rig) {
 			f.add("a", api.sends(api.opening+api.token+fmt.Sprintf(api.failure, 500, "internal_error", "The core has failed."), nil))
@@ -314,7 +316,7 @@ func TestEnginesErrorBehindOutputBecomesTheGatewaysUnlessTheRequestCausedIt(t *t
 	}
 }
 
-// A dying core fails all its requests at once, which is more than the retry budget.
+// A dying engine core fails all its requests at once, which exceeds the retry budget.
 func TestAllRequestsLeaveAnEngineWhoseCoreHasDied(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inVirtualFleet(t, "", func(f *rig) {
@@ -336,7 +338,7 @@ func TestRequestLeavesAVLLMThatHasClosedItsPort(t *testing.T) {
 			done := f.begin(chatPath, chat("hi"))
 			f.add("b", chatAnswer)
 			a.listener.Close()
-			a.frozen.Store(true) // for the health checks, whose connection is open
+			a.frozen.Store(true) // health checks still have an open connection
 			if r := <-done; r.backend != want || r.status != 200 {
 				f.Errorf("%v, want the answer of %s", r, want)
 			}
@@ -391,7 +393,7 @@ func TestStreamsWithoutTheUsualLastEvent(t *testing.T) {
 	}
 }
 
-func TestCommentsDoNotCutAStreamWithAContentLength(t *testing.T) {
+func TestCommentsDoNotTruncateAStreamWithAContentLength(t *testing.T) {
 	inVirtualFleet(t, "chat", func(f *rig) {
 		api := streamAPIs["chat"]
 		f.add("a", func(w http.ResponseWriter, r *http.Request) {
@@ -424,12 +426,12 @@ func TestShutdownGivesEachRequestAnError(t *testing.T) {
 
 func cardOwnedBy(owner string) string { return `{"id":"m","owned_by":"` + owner + `"}` }
 
-// pausesBetween streams a text, and after a pause the rest.
+// pausesBetween streams first, pauses, and then streams rest.
 func pausesBetween(first string, pause time.Duration, rest string) http.HandlerFunc {
 	return streamAPIs["chat"].sends(first, delayed(pause, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, rest) }))
 }
 
-func TestEmptyAnswerIsWholeUnlessItMayBeAnAbort(t *testing.T) {
+func TestEmptyResponseIsCompleteUnlessItMayBeAnAbort(t *testing.T) {
 	api := streamAPIs["responses"]
 	for owner, tokens := range map[string]string{"llamacpp": "0", "library": "0", "vllm": "500"} {
 		viaHTTPAndPicker(t, owner, func(f *rig) {
@@ -443,11 +445,11 @@ func TestEmptyAnswerIsWholeUnlessItMayBeAnAbort(t *testing.T) {
 	}
 }
 
-func TestProgressOfPrefillPassesAtOnce(t *testing.T) {
+func TestPrefillProgressEventsAreForwardedAtOnce(t *testing.T) {
 	progress := `data: {"choices":[{"index":0,"delta":{"role":"assistant","content":null}}],"prompt_progress":{"processed":0}}` + "\n"
 	inVirtualFleet(t, "", func(f *rig) {
 		f.addListing("a", cardOwnedBy("llamacpp"), pausesBetween(progress+"\n", 3*time.Second, chatEnd("stop")))
-		time.Sleep(5 * time.Second) // its /props is as slow
+		time.Sleep(5 * time.Second) // the probe of /props is delayed too
 		began := time.Now()
 		resp, err := f.http.Post("http://gateway"+chatPath, plainJSON, strings.NewReader(streamAPIs["chat"].body("hi")))
 		f.must(err)
@@ -458,7 +460,7 @@ func TestProgressOfPrefillPassesAtOnce(t *testing.T) {
 	})
 }
 
-func TestInterruptedChatOfSGLangIsNotWhole(t *testing.T) {
+func TestInterruptedSGLangChatIsNotComplete(t *testing.T) {
 	api, card := streamAPIs["chat"], cardOwnedBy("sglang")
 	end := `data: {"choices":[{"index":0,"delta":{},"finish_reason":"server_interrupted"}]}` + "\n\ndata: [DONE]\n\n"
 	inVirtualFleet(t, "full queue", func(f *rig) {
@@ -485,7 +487,7 @@ func TestInterruptedChatOfSGLangIsNotWhole(t *testing.T) {
 	}
 }
 
-func TestRoleEndsPrefillWhereItComesWithTheFirstToken(t *testing.T) {
+func TestRoleChunkEndsPrefillOnEnginesThatSendItWithTheFirstToken(t *testing.T) {
 	for owner, want := range map[string]float64{"sglang": 10_000, "vllm": 10_000, "vllm-frontend-rs": 2500} {
 		viaHTTPAndPicker(t, owner, func(f *rig) {
 			f.addListing("a", cardOwnedBy(owner), delayed(time.Second, pausesBetween(roleChunk, 3*time.Second, chatEnd("tool_calls"))))

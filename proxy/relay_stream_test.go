@@ -22,7 +22,7 @@ import (
 	"kvca/router/queue"
 )
 
-// sse answers a stream of events, each flushed; afterwards then is called.
+// sse returns a handler that writes and flushes each event, and then calls then.
 func sse(events []string, then func(w http.ResponseWriter, r *http.Request)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)
@@ -54,7 +54,7 @@ func TestEachChunkIsFlushedAtOnce(t *testing.T) {
 			for range 5 {
 				io.WriteString(w, chunk)
 				http.NewResponseController(w).Flush()
-				simtest.Receive(t, step) // goes on only when the client has it
+				simtest.Receive(t, step) // waits until the client has the chunk
 			}
 			io.WriteString(w, lastOnes)
 		})
@@ -90,8 +90,8 @@ func (g *rig) metrics() string {
 	return read(g, resp)
 }
 
-// A stream's headers come before anything is computed: load and locations must
-// wait for its first byte.
+// An engine sends a stream's headers before it computes anything. So the gateway must wait for the
+// first body byte before it releases the prefill load and records the blocks in the block map.
 func TestAStreamBeginsWithItsFirstByte(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
@@ -117,8 +117,8 @@ func TestAStreamBeginsWithItsFirstByte(t *testing.T) {
 	})
 }
 
-// A stream that breaks ends in its API's own way, without a clean end.
-func TestABrokenStreamEndsInItsAPIsWay(t *testing.T) {
+// A broken stream ends with an error event in its API's format, and the connection is aborted.
+func TestBrokenStreamEndsWithItsAPIsErrorEvent(t *testing.T) {
 	for _, c := range []struct{ path, body, first, want, never string }{
 		{"/v1/chat/completions", streamed(chat("hi")), chunk, `data: {"error":{`, "[DONE]"},
 		{"/v1/completions", `{"model":"m","prompt":"hi","stream":true}`, chunk, `data: {"error":{`, "[DONE]"},
@@ -144,8 +144,9 @@ func TestABrokenStreamEndsInItsAPIsWay(t *testing.T) {
 	}
 }
 
-// A client has to be able to read the error, whatever was half sent before it.
-func TestAStreamThatBreaksInAnEventEndsOnLinesOfItsOwn(t *testing.T) {
+// The client must be able to parse the error, even if the engine sent only half of the event
+// before.
+func TestErrorAfterAPartialEventStartsOnANewLine(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		const line = `{"message":{"content":"a word"},"done":false}` + "\n"
 		for name, c := range map[string]struct{ path, body, kind, event, between string }{
@@ -163,9 +164,9 @@ func TestAStreamThatBreaksInAnEventEndsOnLinesOfItsOwn(t *testing.T) {
 					panic(http.ErrAbortHandler)
 				})
 				resp := g.post(c.path, c.body)
-				text, _ := io.ReadAll(resp.Body) // it is cut
+				text, _ := io.ReadAll(resp.Body) // the stream is disconnected
 				resp.Body.Close()
-				passed := c.event // and the second one, if its data's line has ended
+				passed := c.event // the second event passes too if its data line is complete
 				if strings.HasSuffix(c.event[:cut], "\n") {
 					passed += c.event[:cut]
 				}
@@ -179,7 +180,7 @@ func TestAStreamThatBreaksInAnEventEndsOnLinesOfItsOwn(t *testing.T) {
 	})
 }
 
-// Of other paths nobody knows how their streams end, and engines of HTTP/1.0 end them by
+// The gateway does not know the final event of other paths, and HTTP/1.0 engines end a stream by
 // closing the connection.
 func TestStreamsOfUnknownPathsMayEndWithTheConnection(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
@@ -200,7 +201,7 @@ func TestStreamsOfUnknownPathsMayEndWithTheConnection(t *testing.T) {
 	})
 }
 
-// nginx, as it is installed, keeps a stream back until it is over, unless it is told not to.
+// By default, nginx buffers a stream until it ends.
 func TestStreamsTellNginxNotToBufferThem(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
@@ -212,7 +213,7 @@ func TestStreamsTellNginxNotToBufferThem(t *testing.T) {
 	})
 }
 
-func TestAnUnstreamedAnswerThatBreaksIsAnError(t *testing.T) {
+func TestNonStreamingResponseThatBreaksIsAnError(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
@@ -228,7 +229,7 @@ func TestAnUnstreamedAnswerThatBreaksIsAnError(t *testing.T) {
 	})
 }
 
-func TestAnEnginesOwnErrorEventPassesAndTeachesNothing(t *testing.T) {
+func TestEnginesErrorEventIsForwardedAndNothingIsLearned(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		stream := `data: {"error": {"message": "out of memory", "code": 500}}` + "\n\ndata: [DONE]\n\n"
@@ -245,7 +246,7 @@ func TestAnEnginesOwnErrorEventPassesAndTeachesNothing(t *testing.T) {
 	})
 }
 
-// When the client leaves, in prefill or mid-stream, the engine is told.
+// When the client disconnects, during prefill or mid-stream, the engine's request is cancelled.
 func TestAClientThatLeavesCancelsTheBackend(t *testing.T) {
 	for _, phase := range []string{"prefill", "prefill after headers", "stream"} {
 		t.Run(phase, func(t *testing.T) {
@@ -359,7 +360,7 @@ func TestManyClientsThatLeaveLeakNothing(t *testing.T) {
 				}
 			})
 		}
-		clients.Wait() // the rig checks that all is at rest
+		clients.Wait() // the rig then checks for leaks
 	})
 }
 
@@ -395,7 +396,7 @@ func TestASlowUploadIsRefused(t *testing.T) {
 	}
 }
 
-// nginx reads no answer after a reset, and gives its own client 502.
+// After a TCP reset, nginx ignores the response and returns 502 to its own client.
 func TestRefusalBeforeTheBodyResetsNoConnection(t *testing.T) {
 	g := newRig(t, 1, onLoopback)
 	for _, connection := range []string{"close", "keep-alive"} {
@@ -412,14 +413,14 @@ func TestRefusalBeforeTheBodyResetsNoConnection(t *testing.T) {
 	}
 }
 
-func TestAClientThatTakesNothingIsCut(t *testing.T) {
+func TestClientThatReadsNothingIsDisconnected(t *testing.T) {
 	longtest.SkipIfShort(t)
 	g := newRig(t, 1, onLoopback, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.WriteIdle = 100 * time.Millisecond })
 	stopped := make(chan struct{})
 	g.engines[0].answer(sse(nil, func(w http.ResponseWriter, r *http.Request) {
 		defer close(stopped)
 		big := strings.Repeat(chunk, 1000)
-		for range 1000 { // 100 MB: more than the sockets' buffers take
+		for range 1000 { // 100 MB, more than the socket buffers hold
 			if _, err := io.WriteString(w, big); err != nil {
 				return
 			}
@@ -455,8 +456,8 @@ func TestHTTP2WithoutTLS(t *testing.T) {
 	}
 }
 
-// OpenAI's client takes a last event only with the id of the first, and other clients sort
-// events by their numbers.
+// OpenAI's client accepts a final event only if it has the ID of the first event. Other clients
+// sort events by their sequence numbers.
 func TestABrokenResponseEndsUnderItsOwnID(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		const created = `data: {"type":"response.created","sequence_number":0,"response":{"id":"resp_7"}}` + "\n\n"
@@ -472,7 +473,7 @@ func TestABrokenResponseEndsUnderItsOwnID(t *testing.T) {
 			g := newRig(t, 1)
 			g.engines[0].answer(sse([]string{c.events}, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
 			resp := g.post("/v1/responses", respond)
-			text, _ := io.ReadAll(resp.Body) // it is cut
+			text, _ := io.ReadAll(resp.Body) // the stream is disconnected
 			resp.Body.Close()
 			_, last, _ := strings.Cut(string(text), "event: response.failed\ndata: ")
 			var event struct {
@@ -507,7 +508,8 @@ func readKeepalives(t testing.TB, lines *bufio.Reader, n int) {
 	}
 }
 
-// afterKeepalives is the rest of a stream without its keep-alives. A busy machine gets some between the events too.
+// afterKeepalives returns the rest of a stream without its keep-alives. On a busy machine, they
+// also appear between events.
 func afterKeepalives(t testing.TB, lines *bufio.Reader) string {
 	t.Helper()
 	rest, err := io.ReadAll(lines)
@@ -517,7 +519,7 @@ func afterKeepalives(t testing.TB, lines *bufio.Reader) string {
 	return regexp.MustCompile("\n{3,}").ReplaceAllString(strings.TrimLeft(string(rest), "\n"), "\n\n")
 }
 
-func TestAWaitingClientHearsSomethingAndTheRequestMovesOn(t *testing.T) {
+func TestWaitingClientGetsKeepalivesAndTheRequestIsStillRetried(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, phase := range []string{"before headers", "after headers", "after the opening"} {
 		t.Run(phase, func(t *testing.T) {
@@ -561,7 +563,7 @@ func TestAWaitingClientHearsSomethingAndTheRequestMovesOn(t *testing.T) {
 	}
 }
 
-func TestAClientThatWaitsForItsTurnHearsSomething(t *testing.T) {
+func TestQueuedClientGetsKeepalives(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1, quick, with(func(c *rigConfig) {
 			c.MaxActive, c.Queue = 1, queue.New(queue.Config{MaxWaiting: 4, MaxWait: time.Minute}, nil)
@@ -590,8 +592,8 @@ func TestAClientThatWaitsForItsTurnHearsSomething(t *testing.T) {
 	})
 }
 
-// What would have been an answer of its own is an event of the stream that has begun.
-func TestErrorsBehindAKeepalive(t *testing.T) {
+// Once a keep-alive has begun the stream, an error must be sent as an event in that stream.
+func TestErrorsAfterAKeepalive(t *testing.T) {
 	longtest.SkipIfShort(t)
 	refusals := map[string]struct {
 		status int
@@ -645,7 +647,7 @@ func TestErrorsBehindAKeepalive(t *testing.T) {
 	}
 }
 
-func TestTheGatewaysOwnErrorBehindAKeepalive(t *testing.T) {
+func TestGatewaysOwnErrorAfterAKeepalive(t *testing.T) {
 	g := newRig(t, 1, onLoopback, quick)
 	goOn := make(chan struct{})
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
@@ -662,8 +664,8 @@ func TestTheGatewaysOwnErrorBehindAKeepalive(t *testing.T) {
 	}
 }
 
-// Some engines are silent while they write a long call of a tool. A keep-alive in the middle of
-// an event would break it.
+// Some engines are silent while they generate a long tool call. A keep-alive in the middle of an
+// event would corrupt the event.
 func TestAStreamThatPausesHasKeepalivesBetweenItsEvents(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inVirtualTime(t, func(t *testing.T) {
@@ -674,7 +676,7 @@ func TestAStreamThatPausesHasKeepalivesBetweenItsEvents(t *testing.T) {
 			for _, part := range []string{chunk[:40], chunk[40:]} {
 				io.WriteString(w, part)
 				http.NewResponseController(w).Flush()
-				time.Sleep(50 * time.Millisecond) // ten keep-alives' time
+				time.Sleep(50 * time.Millisecond) // ten keep-alive intervals
 			}
 			io.WriteString(w, lastOnes)
 		}))
@@ -700,7 +702,7 @@ func TestAStreamThatPausesHasKeepalivesBetweenItsEvents(t *testing.T) {
 	})
 }
 
-// Keepalives are for event streams only, and for who wants them.
+// Only SSE streams get keep-alives, and only if keep-alives are enabled.
 func TestOtherAnswersHaveNoKeepalives(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, c := range map[string]struct {
@@ -716,7 +718,7 @@ func TestOtherAnswersHaveNoKeepalives(t *testing.T) {
 				g := newRig(t, 1, c.option)
 				g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
 					io.Copy(io.Discard, r.Body)
-					time.Sleep(50 * time.Millisecond) // ten keep-alives' time
+					time.Sleep(50 * time.Millisecond) // ten keep-alive intervals
 					w.WriteHeader(418)
 				})
 				g.expect(418, c.path, c.body)
@@ -726,7 +728,7 @@ func TestOtherAnswersHaveNoKeepalives(t *testing.T) {
 }
 
 // Codex and others close the connection once they have read the last event.
-func TestAClientThatHangsUpBehindTheLastEventWasServed(t *testing.T) {
+func TestDisconnectAfterTheLastEventCountsAsServed(t *testing.T) {
 	final := map[string]struct{ path, body, kind, text string }{
 		"responses": {"/v1/responses", respond, "text/event-stream", delta + completed},
 		"messages":  {"/v1/messages", message, "text/event-stream", "event: message_delta\ndata: {\"type\":\"message_delta\",\"usage\":{\"input_tokens\":700,\"output_tokens\":2}}\n\nevent: message_stop\ndata: {\"type\":\"message_stop\"}\n\n"},
@@ -761,7 +763,7 @@ func TestAClientThatHangsUpBehindTheLastEventWasServed(t *testing.T) {
 	}
 }
 
-func TestAClientThatHangsUpBeforeTheLastEventHasLeft(t *testing.T) {
+func TestDisconnectBeforeTheLastEventCountsAsCancelled(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		for path, body := range map[string]string{"/v1/chat/completions": streamed(chat("hi")), "/generate_stream": `{"inputs":"hi"}`} {
 			b := new(book)
@@ -779,8 +781,8 @@ func TestAClientThatHangsUpBeforeTheLastEventHasLeft(t *testing.T) {
 	})
 }
 
-// Codex asks for a WebSocket first. Any status but this one it tries again for seconds.
-func TestAWebSocketOnResponsesIsRefusedForGood(t *testing.T) {
+// Codex tries a WebSocket first. It retries for seconds after any status except 426.
+func TestWebSocketOnResponsesIsRejectedWith426(t *testing.T) {
 	g := newRig(t, 1, onLoopback)
 	_, _, resp := g.dial("/v1/responses", "", "")
 	if code := codeOf(t, read(t, resp)); resp.StatusCode != http.StatusUpgradeRequired || code != "no_websocket" || resp.Header.Get("Upgrade") == "" {
@@ -793,9 +795,9 @@ func TestAWebSocketOnResponsesIsRefusedForGood(t *testing.T) {
 	}
 }
 
-// An HTTP/2 stream has a timer of its own for writes, which ends it although nothing is
-// being written.
-func TestAnHTTP2StreamMayPauseForLongerThanAWrite(t *testing.T) {
+// An HTTP/2 stream has its own write timer, which ends the stream even while nothing is being
+// written.
+func TestHTTP2StreamMayPauseLongerThanTheWriteTimeout(t *testing.T) {
 	longtest.SkipIfShort(t)
 	g := newRig(t, 1, onLoopback, with(func(c *rigConfig) { c.WriteIdle, c.StreamKeepalive = 50*time.Millisecond, 20*time.Millisecond }))
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
@@ -820,7 +822,7 @@ func TestAnHTTP2StreamMayPauseForLongerThanAWrite(t *testing.T) {
 	}
 }
 
-func TestStreamIsSilentOnlyWhileTheQueueMaySoonRefuseIt(t *testing.T) {
+func TestKeepalivesAreDelayedOnlyWhileTheQueueMaySoonRejectTheStream(t *testing.T) {
 	const s = time.Second
 	for name, c := range map[string]struct {
 		waitsForQueue      bool

@@ -70,8 +70,8 @@ func TestBodyAndHeadersPassByteForByte(t *testing.T) {
 	}
 }
 
-// vLLM takes the header for its own id of the request, and two alike at once are a fault.
-func TestEnginesGetAnIDOfEachAttempt(t *testing.T) {
+// vLLM uses X-Request-Id as its own request ID, and two running requests must not share an ID.
+func TestEachAttemptHasItsOwnRequestID(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		b := new(book)
 		g := newRig(t, 2, with(func(c *rigConfig) {
@@ -99,7 +99,8 @@ func TestEnginesGetAnIDOfEachAttempt(t *testing.T) {
 		}
 		mu.Lock()
 		defer mu.Unlock()
-		if len(ids) != 4 || ids[3] != "mine" { // the trusted client's, which may tell two engines of one request
+		// A trusted client's ID is unchanged, since it may use one ID for a request on two engines.
+		if len(ids) != 4 || ids[3] != "mine" {
 			t.Fatalf("the engines got %q", ids)
 		}
 		slices.Sort(ids[:3])
@@ -109,7 +110,7 @@ func TestEnginesGetAnIDOfEachAttempt(t *testing.T) {
 	})
 }
 
-func TestTrustedProxyTellsTheClient(t *testing.T) {
+func TestForwardedHeadersOfATrustedProxyAreKept(t *testing.T) {
 	g := newRig(t, 1, onLoopback, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.TrustedProxies = prefixes("127.0.0.0/8") })
 	var header http.Header
 	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) { header = r.Header.Clone(); chatAnswer(w, r) })
@@ -119,9 +120,9 @@ func TestTrustedProxyTellsTheClient(t *testing.T) {
 	}
 }
 
-// The affinity table of other routers: each follow-up on the backend that served
-// the turn before, and no backend with much more than its share, with and
-// without a system prompt that all conversations begin with.
+// Each follow-up must go to the backend that served the previous turn, and no backend may get much
+// more than its share. Other routers use an affinity table for this. The test runs with and without
+// a system prompt that all conversations share.
 func TestFollowUpsStayAndLoadSpreads(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, c := range []struct {
@@ -136,7 +137,8 @@ func TestFollowUpsStayAndLoadSpreads(t *testing.T) {
 	}
 }
 
-// checkAffinityAndSpread needs virtual time. On a busy machine some engines would answer sooner, and rightly get more requests.
+// checkAffinityAndSpread needs virtual time. On a busy machine some engines would answer sooner,
+// and rightly get more requests.
 func checkAffinityAndSpread(t *testing.T, shared string, turnBytes int, mostOverMean float64) {
 	g := newRig(t, 4)
 	for _, e := range g.engines {
@@ -173,7 +175,7 @@ func checkAffinityAndSpread(t *testing.T, shared string, turnBytes int, mostOver
 	}
 }
 
-// converse holds one conversation and counts the turns that stayed.
+// converse runs one conversation, and counts the turns that went to the previous turn's backend.
 func (g *rig) converse(seed, turns int, shared string, turnBytes int) (kept int) {
 	var history []string
 	last := ""
@@ -238,7 +240,7 @@ func TestA500OfEveryEngineIsTriedTwice(t *testing.T) {
 	})
 }
 
-func TestRefusalsMoveOnUnseen(t *testing.T) {
+func TestRejectionsAreRetriedWithoutTheClientNoticing(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, fault := range map[string]http.HandlerFunc{
 		"closed before headers": hangUp,
@@ -263,7 +265,7 @@ func TestRefusalsMoveOnUnseen(t *testing.T) {
 	}
 }
 
-// Overload must take no engine away from those that are left.
+// Overload must not take engines out of service, which would overload the others even more.
 func TestFullQueuesOpenNoBreaker(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inVirtualTime(t, func(t *testing.T) {
@@ -290,7 +292,7 @@ func TestFullQueuesOpenNoBreaker(t *testing.T) {
 	})
 }
 
-// One engine of two is older and lacks a path: no client may find that out by chance.
+// One engine is older and lacks a path. No client may get its 404.
 func TestAPathThatSomeEnginesLackIsServedByTheOthers(t *testing.T) {
 	longtest.SkipIfShort(t)
 	const message = `{"model":"m","max_tokens":9,"messages":[{"role":"user","content":"hi %d"}]}`
@@ -332,7 +334,7 @@ func TestAPathThatSomeEnginesLackIsServedByTheOthers(t *testing.T) {
 	}
 }
 
-func TestARequestThatEndsEnginesIsStoppedAtTheSecond(t *testing.T) {
+func TestRequestThatCrashesEnginesIsStoppedAtTheSecond(t *testing.T) {
 	g := newRig(t, 4, onLoopback)
 	for _, e := range g.engines {
 		e.answer(hangUp)
@@ -418,7 +420,7 @@ func TestRetriesStayInTheirBudget(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 2)
 		for _, e := range g.engines {
-			e.answer(status(429)) // opens no breaker
+			e.answer(status(429)) // 429 does not open the circuit breaker
 		}
 		const requests = 400
 		for range requests {
@@ -451,7 +453,7 @@ func TestNoBackendLeft(t *testing.T) {
 	})
 }
 
-func TestAnAliasIsSplicedAndSharesThePrefix(t *testing.T) {
+func TestAliasIsRewrittenAndSharesThePrefix(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.Aliases = map[string]string{"gpt-x": "m"} })
 		var got string
@@ -478,7 +480,7 @@ func TestAnAliasIsSplicedAndSharesThePrefix(t *testing.T) {
 	})
 }
 
-func TestAResponseIsContinuedWhereItIsKept(t *testing.T) {
+func TestStoredResponseIsContinuedOnItsBackend(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 4)
 		for _, e := range g.engines {
@@ -550,7 +552,7 @@ func TestAPanicIsAnsweredAndLeaksNothing(t *testing.T) {
 		if code != "internal_error" || !strings.Contains(g.log.String(), "boom") {
 			t.Errorf("code %s; log %s", code, g.log)
 		}
-		g.log.b.Reset() // the one error that was meant
+		g.log.b.Reset() // discard the expected error
 		g.expect(200, "/v1/chat/completions", chat("hi"))
 	})
 }
@@ -562,7 +564,7 @@ func (g *rig) getURL(url string) *http.Response {
 	return resp
 }
 
-// At debug level a request's line has the whole decision, as /explain gives it.
+// At debug level, a request's log line has the whole routing decision, as /explain returns it.
 func TestDecisionsAreLoggedWhole(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 2)
@@ -587,7 +589,7 @@ func TestBackendsStatusHasTheLastFailedRequest(t *testing.T) {
 	})
 }
 
-// wantPanics checks how many panics were logged and counted, and forgets the log.
+// wantPanics checks how many panics were logged and counted, and clears the log.
 func (f *rig) wantPanics(want int) {
 	f.Helper()
 	synctest.Wait()
@@ -602,7 +604,7 @@ type panickingPurse struct{ *purse }
 
 func (panickingPurse) Settle(string, int64) { panic("boom") }
 
-func TestPanicInOneReleaseSkipsNoOther(t *testing.T) {
+func TestPanicInOneCleanupDoesNotSkipTheOthers(t *testing.T) {
 	p := panickingPurse{newPurse()}
 	viaHTTPAndPicker(t, "the call's first", func(f *rig) {
 		f.add("a", chatAnswer)
@@ -636,7 +638,7 @@ type panickingObserver struct{}
 
 func (panickingObserver) Ended(*observe.Record) { panic("boom") }
 
-func TestPanicOfAnObserverEndsNoNode(t *testing.T) {
+func TestObserverPanicDoesNotCrashTheNode(t *testing.T) {
 	viaHTTPAndPicker(t, "after the answer", func(f *rig) {
 		f.add("a", chatAnswer)
 		f.want(f.ask(chatPath, chat("hi")), 200, "fine")
@@ -688,7 +690,7 @@ func TestTenantPaysOnlyForWorkOfAnEngine(t *testing.T) {
 	}
 }
 
-func TestSwitchToAFallbackMovesThePlaceAndTheCharge(t *testing.T) {
+func TestFallbackMovesTheSessionReservationAndTheCharge(t *testing.T) {
 	p := newPurse()
 	inVirtualFleet(t, "503", func(f *rig) {
 		f.start("a", status(503))
@@ -775,7 +777,8 @@ type compressor interface {
 	Flush() error
 }
 
-// compresses sends the parts a second apart in a content coding, whatever the request accepts.
+// compresses sends the parts one second apart with the given Content-Encoding, ignoring
+// Accept-Encoding.
 func compresses(coding, contentType string, parts ...string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Encoding", strings.TrimPrefix(coding, "raw "))
@@ -811,7 +814,8 @@ func TestCompressedResponseIsDecodedAndBilled(t *testing.T) {
 	}
 }
 
-// sendsSpaceFor sends a line feed each second, as providers do while they work on a non-streaming request, and then the body.
+// sendsSpaceFor sends a line feed each second, as providers do while they work on a non-streaming
+// request, and then the body.
 func sendsSpaceFor(seconds int, body string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		for range seconds {
@@ -822,7 +826,7 @@ func sendsSpaceFor(seconds int, body string) http.HandlerFunc {
 	}
 }
 
-func TestErrorBehindWhiteSpaceIsStillAnError(t *testing.T) {
+func TestErrorAfterWhiteSpaceIsStillAnError(t *testing.T) {
 	failure := `{"error":{"message":"no capacity","metadata":"` + strings.Repeat("x", 200) + `"}}`
 	inVirtualFleet(t, "soon", func(f *rig) {
 		f.add("a", sendsSpaceFor(5, failure))

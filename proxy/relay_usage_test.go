@@ -20,7 +20,8 @@ import (
 
 const usageEvent = `data: {"choices":[],"usage":{"prompt_tokens":700,"completion_tokens":9}}` + "\n\n"
 
-// countsIfAsked streams a chat as vLLM does by default, and keeps the request's body.
+// countsIfAsked streams a chat, and includes usage only on request, as vLLM does by default. It
+// stores the request body in got.
 func countsIfAsked(got *atomic.Value) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
@@ -72,7 +73,7 @@ func TestGatewayAsksKnownEnginesForUsageAndHidesIt(t *testing.T) {
 	}
 }
 
-func TestRetryAsksForUsageByItsOwnEngine(t *testing.T) {
+func TestRetryRequestsUsageDependingOnItsOwnEngine(t *testing.T) {
 	for _, c := range []struct{ first, second, model string }{{"vllm", "acme", "m"}, {"acme", "vllm", "m"}, {"vllm", "vllm", "m"}, {"vllm", "vllm", "spare"}} {
 		inVirtualFleet(t, fmt.Sprint(c), func(f *rig) {
 			var got atomic.Value
@@ -130,7 +131,7 @@ func TestStoredResponseIsCountedOnce(t *testing.T) {
 	}
 }
 
-func TestCachedTurnsAtOnceAreAdmittedByTheirWeight(t *testing.T) {
+func TestConcurrentCachedTurnsAreChargedAtTheCachedTokenWeight(t *testing.T) {
 	for _, c := range []struct {
 		weight  float64
 		details string
@@ -152,7 +153,7 @@ func TestCachedTurnsAtOnceAreAdmittedByTheirWeight(t *testing.T) {
 	}
 }
 
-func TestServedNamesShareLimitsAndCachesButNoRights(t *testing.T) {
+func TestNamesOfOneModelShareLimitsAndCachesButNotPermissions(t *testing.T) {
 	one := quota.Limit{Concurrent: 1}
 	roster := withRoster(
 		tenant.Tenant{Name: "limited", PerModel: map[string]quota.Limit{"second": one}},
@@ -177,7 +178,7 @@ func TestServedNamesShareLimitsAndCachesButNoRights(t *testing.T) {
 	}, with(withLocalLimiter), roster, with(func(c *rigConfig) { c.ShareCaches = true }))
 }
 
-func TestEngineThatRefusesTheQuestionForUsageGetsTheClientsBody(t *testing.T) {
+func TestEngineThatRejectsIncludeUsageGetsTheOriginalBody(t *testing.T) {
 	inVirtualFleet(t, "400", func(f *rig) {
 		api := streamAPIs["chat"]
 		e := f.addListing("a", cardOwnedBy("vllm"), func(w http.ResponseWriter, r *http.Request) {
@@ -260,7 +261,7 @@ func TestTheBillHasAllTokensThatTheBackendReports(t *testing.T) {
 	}
 }
 
-func TestARecordingCountsByItsDuration(t *testing.T) {
+func TestAudioIsBilledByItsDuration(t *testing.T) {
 	for response, want := range map[string][2]int64{
 		`{"text":"twelve bytes","usage":{"type":"duration","seconds":90}}`:                         {4500, 3},
 		`{"duration":"90.0","text":"twelve bytes","segments":[{"text":"twelve bytes"}]}`:           {4500, 3},
@@ -280,7 +281,7 @@ func TestARecordingCountsByItsDuration(t *testing.T) {
 	}
 }
 
-func TestARecordingCountsByItsHeaderIfTheResponseHasNoDuration(t *testing.T) {
+func TestAudioIsBilledByItsFileHeaderIfTheResponseHasNoDuration(t *testing.T) {
 	var last lastRecord
 	inVirtualFleet(t, "plain text", func(f *rig) {
 		f.add("e", answers(200, "text/plain", "a tone"))
@@ -330,7 +331,7 @@ func TestAProviderIsAskedForAStreamsUsageUnlessItRejectsThat(t *testing.T) {
 		if r := f.ask(chatPath, stream); r.text != chunk+"data: [DONE]\n\n" || last.Load().OutputTokens != 777 {
 			f.Errorf("%v, billed %d", r, last.Load().OutputTokens)
 		}
-		isStrict.Store(true) // now the error must be the request's own
+		isStrict.Store(true) // from now on, the error is blamed on the request
 		f.want(f.ask(chatPath, stream), 422)
 	}, last.option())
 }
@@ -375,7 +376,8 @@ func TestAStoredResponseIsRequestedUncompressed(t *testing.T) {
 	})
 }
 
-// keepsResponse is a provider that stores one response under its own id, and sends it byte by byte.
+// keepsResponse is a provider that stores one response under an ID of its own choice, and sends the
+// response byte by byte.
 func keepsResponse(id string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var asked struct {

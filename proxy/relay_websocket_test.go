@@ -29,7 +29,8 @@ const handshake = "Connection: keep-alive, Upgrade\r\nUpgrade: WebSocket\r\nSec-
 // frame is an unmasked text frame of up to 125 bytes.
 func frame(text string) string { return "\x81" + string(rune(len(text))) + text }
 
-// dial asks the gateway for a WebSocket. What is sent before the answer is in early.
+// dial requests a WebSocket from the gateway. It sends early before it reads the handshake
+// response.
 func (g *rig) dial(target, header, early string) (*net.TCPConn, *bufio.Reader, *http.Response) {
 	g.Helper()
 	conn := g.knock(target, header, early)
@@ -41,7 +42,7 @@ func (g *rig) dial(target, header, early string) (*net.TCPConn, *bufio.Reader, *
 	return conn, r, resp
 }
 
-// knock asks and does not wait for the answer.
+// knock sends a WebSocket handshake without waiting for the response.
 func (g *rig) knock(target, header, early string) *net.TCPConn {
 	g.Helper()
 	conn, err := g.dialGateway()
@@ -49,12 +50,12 @@ func (g *rig) knock(target, header, early string) *net.TCPConn {
 		g.Fatal(err)
 	}
 	g.Cleanup(func() { conn.Close() })
-	conn.SetDeadline(time.Now().Add(20 * time.Second)) // a test that hangs
+	conn.SetDeadline(time.Now().Add(20 * time.Second)) // only reached if the test hangs
 	fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: x\r\n%s%s\r\n%s", target, handshake, header, early)
 	return conn.(*net.TCPConn)
 }
 
-// places are those that are taken among the WebSockets.
+// places returns how many WebSockets count toward the limit.
 func (g *rig) places() int {
 	return g.proxy.intake.Sockets.Permits()
 }
@@ -79,10 +80,10 @@ func socketEngine(talk func(accepted)) http.HandlerFunc {
 	}
 }
 
-// echo sends back what comes until the other side ends.
+// echo sends back all that it receives until the other side closes.
 func echo(a accepted) { io.Copy(a, a.in) }
 
-func TestAWebSocketPassesAndIsCountedForItsLife(t *testing.T) {
+func TestWebSocketIsProxiedAndCountsAsLoadWhileOpen(t *testing.T) {
 	g := newRig(t, 2, onLoopback, func(c *rigConfig, _ *router.Config, _ *poolConfig) {
 		c.Aliases, c.AllowedOrigins = map[string]string{"voice": "m"}, []string{"https://app.example"}
 	})
@@ -95,7 +96,8 @@ func TestAWebSocketPassesAndIsCountedForItsLife(t *testing.T) {
 		resp.Header.Get("X-Request-Id") == "" || !strings.EqualFold(resp.Header.Get("Upgrade"), "websocket") {
 		t.Fatalf("answer %d %v", resp.StatusCode, resp.Header)
 	}
-	g.await("the engine has told", func() bool { return seen.Load() != nil }) // it answers first
+	// The engine responds to the handshake before it stores the request.
+	g.await("the engine has told", func() bool { return seen.Load() != nil })
 	got := seen.Load()
 	if got.RequestURI != "/v1/realtime?a=%2F&model=m&b=" || got.Header["Cdn-Loop"] == nil || got.Header["Origin"] != nil || !strings.Contains(got.Header.Get("Sec-WebSocket-Protocol"), "openai-insecure-api-key.k") {
 		t.Errorf("the engine was asked for %s with %v", got.RequestURI, got.Header)
@@ -115,7 +117,7 @@ func TestAWebSocketPassesAndIsCountedForItsLife(t *testing.T) {
 	}
 	conn.Close()
 	g.await("it has ended", func() bool { return g.ledger.Load(number).Active == 0 })
-	g.await("it is counted", func() bool { // that follows the release of its load
+	g.await("it is counted", func() bool { // the request is counted after its load is released
 		return strings.Contains(g.metrics(), `kvca_requests_total{code="101",endpoint="/v1/realtime",model="m"} 1`)
 	})
 }
@@ -154,10 +156,10 @@ func TestWebSocketTokensAreChargedAsTheyAreReported(t *testing.T) {
 	}
 }
 
-func TestTheEndOfEitherHalfIsPassedOn(t *testing.T) {
+func TestHalfCloseIsForwardedInBothDirections(t *testing.T) {
 	g := newRig(t, 1, onLoopback)
 	g.engines[0].answer(socketEngine(func(a accepted) {
-		text, _ := io.ReadAll(a.in) // until the client has ended its half
+		text, _ := io.ReadAll(a.in) // until the client half-closes
 		io.WriteString(a, "got "+string(text))
 	}))
 	conn, r, _ := g.dial("/v1/realtime", "", "")
@@ -195,7 +197,7 @@ func TestAnEnginesRefusalOfAWebSocketPasses(t *testing.T) {
 	}
 }
 
-func TestAWebSocketMovesOnBeforeItIsOpen(t *testing.T) {
+func TestWebSocketIsRetriedElsewhereBeforeItOpens(t *testing.T) {
 	for name, fault := range map[string]http.HandlerFunc{"503": status(503), "closed": hangUp} {
 		t.Run(name, func(t *testing.T) {
 			g := newRig(t, 3, onLoopback)
@@ -232,9 +234,9 @@ func TestAClientThatLeavesBeforeItsWebSocketIsOpen(t *testing.T) {
 	simtest.Receive(t, told)
 }
 
-// A backend that takes the handshake and never answers holds no place for ever, and
-// counts as failed.
-func TestAWebSocketThatIsNeverAnsweredIsGivenUp(t *testing.T) {
+// If a backend never answers the handshake, the attempt fails and no longer counts toward the
+// WebSocket limit.
+func TestUnansweredWebSocketHandshakeTimesOut(t *testing.T) {
 	longtest.SkipIfShort(t)
 	g := newRig(t, 1, onLoopback, func(_ *rigConfig, _ *router.Config, p *poolConfig) { p.UpgradeTimeout = 50 * time.Millisecond })
 	told := make(chan struct{})
@@ -253,7 +255,7 @@ func TestAWebSocketThatIsNeverAnsweredIsGivenUp(t *testing.T) {
 	if resp.StatusCode != 101 {
 		t.Fatalf("then %d, want 101", resp.StatusCode)
 	}
-	time.Sleep(100 * time.Millisecond) // longer than the wait: it is for the answer alone
+	time.Sleep(100 * time.Millisecond) // exceeds the timeout, which covers only the handshake
 	io.WriteString(conn, frame("hello"))
 	got := make([]byte, len(frame("hello")))
 	if _, err := io.ReadFull(in, got); err != nil || string(got) != frame("hello") {
@@ -261,7 +263,7 @@ func TestAWebSocketThatIsNeverAnsweredIsGivenUp(t *testing.T) {
 	}
 }
 
-func TestAQuietWebSocketIsCut(t *testing.T) {
+func TestIdleWebSocketIsClosed(t *testing.T) {
 	g := newRig(t, 1, onLoopback, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.SocketIdle = 50 * time.Millisecond })
 	g.engines[0].answer(socketEngine(echo))
 	_, r, _ := g.dial("/v1/realtime", "", "")
@@ -270,7 +272,7 @@ func TestAQuietWebSocketIsCut(t *testing.T) {
 	}
 }
 
-func TestWebSocketsAreCutTogether(t *testing.T) {
+func TestCutSocketsClosesAllWebSockets(t *testing.T) {
 	g := newRig(t, 1, onLoopback)
 	g.engines[0].answer(socketEngine(echo))
 	var open []*bufio.Reader
@@ -323,7 +325,7 @@ func TestWebSocketsLeaveRoomForMoreImportantTenants(t *testing.T) {
 	}
 }
 
-// Opening one takes as long as the backend likes: those on their way count as well.
+// A backend may take long to open a WebSocket, so pending handshakes count toward the limit too.
 func TestWebSocketsThatAreBeingOpenedAreWithinTheBound(t *testing.T) {
 	const most, clients = 3, 20
 	g := newRig(t, 2, onLoopback, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxSockets = most })
@@ -371,7 +373,7 @@ func TestWebSocketsThatAreBeingOpenedAreWithinTheBound(t *testing.T) {
 	}
 }
 
-func TestAWebSocketThatDoesNotOpenGivesItsPlaceBack(t *testing.T) {
+func TestWebSocketThatFailsToOpenFreesItsSlot(t *testing.T) {
 	longtest.SkipIfShort(t)
 	t.Parallel()
 	g := newRig(t, 2, onLoopback, func(c *rigConfig, _ *router.Config, _ *poolConfig) { c.MaxSockets = 1 })
@@ -390,7 +392,8 @@ func TestAWebSocketThatDoesNotOpenGivesItsPlaceBack(t *testing.T) {
 			io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n\r\n")
 			conn.Close()
 		}, 502},
-		{"a refusal without end", func(w http.ResponseWriter, r *http.Request) { // it is told, and is no WebSocket
+		// The client gets the rejection, which does not count as an open WebSocket.
+		{"a refusal without end", func(w http.ResponseWriter, r *http.Request) {
 			w.WriteHeader(http.StatusForbidden)
 			http.NewResponseController(w).Flush()
 			io.WriteString(w, "no, and that is why: ")
@@ -427,9 +430,9 @@ func TestAWebSocketThatDoesNotOpenGivesItsPlaceBack(t *testing.T) {
 	g.await("the place is back: its client has left", func() bool { return g.places() == 0 })
 }
 
-// What a client sends waits in the gateway while its backend takes none of it: one buffer
-// of it, and no longer than a client may keep an answer waiting.
-func TestABackendThatReadsNothingOfAWebSocketIsCut(t *testing.T) {
+// While a backend reads nothing, the gateway holds at most one buffer of the client's data, and for
+// no longer than WriteIdle.
+func TestWebSocketIsClosedIfItsBackendReadsNothing(t *testing.T) {
 	longtest.SkipIfShort(t)
 	t.Parallel()
 	const most = 256 << 20 // far more than the buffers of all connections on the way
@@ -473,8 +476,8 @@ func TestABackendThatReadsNothingOfAWebSocketIsCut(t *testing.T) {
 	}
 }
 
-// addSilent adds an engine that accepts WebSockets and reads nothing of them until over
-// is closed.
+// addSilent adds an engine that accepts WebSockets and does not read from them until over is
+// closed.
 func (g *rig) addSilent(overTLS, talks bool, over <-chan struct{}) {
 	e := &testEngine{id: "e0", model: "m"}
 	e.answer(func(w http.ResponseWriter, _ *http.Request) {
@@ -510,7 +513,7 @@ func (g *rig) addSilent(overTLS, talks bool, over <-chan struct{}) {
 	g.waitReady()
 }
 
-func TestWhatIsNoWebSocketIsToldSo(t *testing.T) {
+func TestRequestWithoutAWebSocketUpgradeGetsAClearError(t *testing.T) {
 	g := newRig(t, 1, onLoopback)
 	resp := g.getURL(g.client.URL + "/v1/realtime?model=m")
 	if code := codeOf(t, read(t, resp)); resp.StatusCode != 426 || code != "upgrade_required" || resp.Header.Get("Upgrade") != "websocket" {
@@ -529,13 +532,13 @@ func TestWhatIsNoWebSocketIsToldSo(t *testing.T) {
 	if code := codeOf(t, read(t, resp)); resp.StatusCode != 502 || code != "backend_failed" {
 		t.Errorf("another protocol: %d %s", resp.StatusCode, code)
 	}
-	// Only what asks for a WebSocket may get one.
+	// An engine's 101 is accepted only for a WebSocket request.
 	if code := codeOf(t, g.expect(502, "/v1/chat/completions", chat("hi"), "Connection", "Upgrade", "Upgrade", "websocket")); code != "backend_failed" {
 		t.Errorf("code %s", code)
 	}
 }
 
-// withdrawn are tenants of which one may lose its key.
+// withdrawn is a set of tenants in which one tenant's key can be revoked.
 type withdrawn struct {
 	people
 	gone atomic.Bool
@@ -548,7 +551,7 @@ func (w *withdrawn) FindAgain(h http.Header) (*tenant.Tenant, error) {
 	return nil, errors.New("the key is not known")
 }
 
-func TestAWebSocketEndsWithItsKey(t *testing.T) {
+func TestWebSocketClosesWhenItsKeyIsRevoked(t *testing.T) {
 	longtest.SkipIfShort(t)
 	t.Parallel()
 	tenants := &withdrawn{people: people{"stolen": {Name: "thief"}, "good": {Name: "acme"}}}
@@ -565,7 +568,8 @@ func TestAWebSocketEndsWithItsKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	tenants.gone.Store(true)
-	for say(stolen, fromStolen) == nil { // however much is said in it; the connection has a deadline
+	// Traffic must not keep the WebSocket open. The connection's deadline bounds this loop.
+	for say(stolen, fromStolen) == nil {
 		time.Sleep(10 * time.Millisecond)
 	}
 	if err := say(good, fromGood); err != nil {
@@ -608,8 +612,8 @@ func TestASubprotocolIsChosenWhereTheEngineChoseNone(t *testing.T) {
 	}
 }
 
-// HTTP/2 has no Upgrade header: clients take an answer with one for broken.
-func TestWhatIsNoWebSocketIsToldSoByHTTP2(t *testing.T) {
+// HTTP/2 forbids the Upgrade header, and clients treat a response with one as malformed.
+func TestUpgradeRequiredErrorIsValidOverHTTP2(t *testing.T) {
 	g := newRig(t, 1, onLoopback)
 	protocols := new(http.Protocols)
 	protocols.SetUnencryptedHTTP2(true)

@@ -22,8 +22,8 @@ import (
 	"kvca/state/ledger"
 )
 
-// BenchmarkRequest sends chats of 2 kB through a whole gateway. Its client and its engines only move bytes, so nearly all
-// allocations and instructions are the gateway's.
+// BenchmarkRequest sends chats of 2 kB through a whole gateway. Its client and its engines only
+// move bytes, so nearly all allocations and instructions are the gateway's.
 func BenchmarkRequest(b *testing.B) {
 	const usage = `"usage":{"prompt_tokens":500,"completion_tokens":1}`
 	const whole = `{"choices":[{"index":0,"message":{"content":"hi"},"finish_reason":"stop"}],` + usage + `}`
@@ -49,7 +49,8 @@ func BenchmarkRequest(b *testing.B) {
 	}
 }
 
-// readMessage reads up to the end of a JSON body, a stream or a chunked body. It returns nil after an error.
+// readMessage reads up to the end of a JSON body, a stream or a chunked body. It returns nil after
+// an error.
 func readMessage(conn net.Conn, buffer []byte) []byte {
 	for n := 0; n < len(buffer); {
 		more, err := conn.Read(buffer[n:])
@@ -64,7 +65,8 @@ func readMessage(conn net.Conn, buffer []byte) []byte {
 	return nil
 }
 
-// startRawEngine passes all checks, and takes over a connection at its first POST.
+// startRawEngine starts an engine that passes all health checks, and hijacks a connection at its
+// first POST.
 func startRawEngine(b *testing.B, response []byte) (url string) {
 	engine := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodPost {

@@ -23,7 +23,7 @@ import (
 	"kvca/state/quota"
 )
 
-// keepers makes each engine keep what it makes: resp_<engine>, and nothing else.
+// keepers makes each engine store the response that it creates, resp_<engine>, and no other.
 func (g *rig) keepers() {
 	for _, e := range g.engines {
 		e.answer(func(w http.ResponseWriter, r *http.Request) {
@@ -40,7 +40,7 @@ func (g *rig) keepers() {
 	}
 }
 
-// secondNode is another gateway in front of the same backends, which has seen nothing.
+// secondNode starts another gateway in front of the same backends. It has seen no requests.
 func (g *rig) secondNode() *httptest.Server {
 	services := g.proxy.env.Services
 	services.Registerer = nil
@@ -80,7 +80,7 @@ func TestAResponseIsFoundThroughAnyNode(t *testing.T) {
 	})
 }
 
-func TestBackendsAreAskedOnceForAResponseThatNobodyKeeps(t *testing.T) {
+func TestBackendsAreAskedOnceForAResponseThatNoneStores(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 4)
 		g.keepers()
@@ -98,12 +98,13 @@ func TestBackendsAreAskedOnceForAResponseThatNobodyKeeps(t *testing.T) {
 		if want := `kvca_response_searches_total{result="absent"} 1`; !strings.Contains(g.metrics(), want) {
 			t.Errorf("the metrics lack %s", want)
 		}
-		// What nobody keeps is the engine's to refuse, in its own words.
+		// If no backend stores the response, the request still goes to an engine, which reports the
+		// error.
 		g.expect(200, "/v1/responses", `{"model":"m","input":"x","previous_response_id":"resp_nowhere"}`)
 	})
 }
 
-func TestAFollowUpWhoseKeeperIsAwayIsToldSo(t *testing.T) {
+func TestFollowUpGetsAClearErrorIfItsBackendIsDown(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 3)
@@ -132,7 +133,7 @@ func TestAFollowUpWhoseKeeperIsAwayIsToldSo(t *testing.T) {
 	})
 }
 
-func TestADrainedBackendStillAnswersForWhatItKeeps(t *testing.T) {
+func TestDrainedBackendStillServesItsStoredResponses(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 2)
 		g.keepers()
@@ -151,13 +152,14 @@ func TestADrainedBackendStillAnswersForWhatItKeeps(t *testing.T) {
 	})
 }
 
-// A search asks every backend: who may not send a request may not have one begun either.
-func TestWhoIsRefusedHasNoBackendSearched(t *testing.T) {
+// A search for a stored response queries every backend, so a rejected request must not start one.
+func TestRejectedRequestStartsNoResponseSearch(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		p := newPurse()
 		g := newRig(t, 4, with(func(c *rigConfig) {
 			c.Tenants = people{"a": {Name: "a", Models: []string{"m"}, Limits: quota.Limit{Concurrent: 1}}, "other": {Name: "other", Models: []string{"none"}}}
-			c.Limiter, c.ShareResponses = tenant.NewLimiter(p, nil), true // or an unknown id is refused here
+			// Without ShareResponses, the gateway would reject an unknown ID itself.
+			c.Limiter, c.ShareResponses = tenant.NewLimiter(p, nil), true
 		}))
 		g.keepers()
 		ask := func(method, path, body, key string) (int, string) {
@@ -179,7 +181,7 @@ func TestWhoIsRefusedHasNoBackendSearched(t *testing.T) {
 			return n
 		}
 		const followUp = `{"model":"m","input":"more","previous_response_id":"resp_unknown"}`
-		over := p.Acquire(t.Context(), "a", quota.Limit{}, 0) // the one request that the tenant may have under way
+		over := p.Acquire(t.Context(), "a", quota.Limit{}, 0) // takes the tenant's only concurrent request
 		p.most["a"] = 1
 		for _, c := range []struct {
 			key, method, path, body string
@@ -230,8 +232,8 @@ func TestAFollowUpToAKnownResponseWaitsForItsLimit(t *testing.T) {
 	})
 }
 
-// A client that lost its stream asks for the rest of it by the id that it has seen.
-func TestACutStreamIsResumedWhereItRuns(t *testing.T) {
+// A client that lost its stream requests the rest by the response ID that it has seen.
+func TestDisconnectedStreamIsResumedOnItsBackend(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 3)
 		for _, e := range g.engines {
@@ -298,7 +300,8 @@ func TestSearchesAreBounded(t *testing.T) {
 	})
 }
 
-// These names are none of a response's: the body names the model.
+// input_tokens and compact are not response IDs, so these paths are routed by the model in the
+// body.
 func TestCountingAndCompactingGoToTheModelThatTheBodyNames(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 2, with(func(c *rigConfig) {
@@ -331,12 +334,13 @@ func TestCountingAndCompactingGoToTheModelThatTheBodyNames(t *testing.T) {
 
 const backgroundRequest = `{"model":"m","input":"hi","background":true}`
 
-// responseIn answers with the response resp_1. One of its items is complete whatever its own status is.
+// responseIn returns the response resp_1 with the given status. It has an output item with the
+// status "completed", which must not be mistaken for the response's status.
 func responseIn(status string) http.HandlerFunc {
 	return answers(200, "application/json", `{"id":"resp_1","status":"`+status+`","output":[{"status":"completed"}]}`)
 }
 
-// jobEngine queues every request, and reports as many requests as running says.
+// jobEngine queues every request as a background job, and reports running as its request count.
 type jobEngine struct {
 	*virtualEngine
 	jobs, running atomic.Int64
@@ -363,7 +367,7 @@ func (f *rig) wantReserved(when string, want int) {
 	}
 }
 
-func TestBackgroundResponseIsLoadUntilAnAnswerShowsItsEnd(t *testing.T) {
+func TestBackgroundResponseCountsAsLoadUntilAPollShowsItsEnd(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["responses"]
 	for name, c := range map[string]struct {
@@ -394,7 +398,7 @@ func TestBackgroundResponseIsLoadUntilAnAnswerShowsItsEnd(t *testing.T) {
 	}
 }
 
-func TestBackgroundResponseThatEndsWithItsRequestIsNotHeld(t *testing.T) {
+func TestBackgroundResponseThatEndsWithItsRequestKeepsNoReservation(t *testing.T) {
 	api := streamAPIs["responses"]
 	for name, answer := range map[string]http.HandlerFunc{"body": responseIn("completed"), "stream": api.sends(api.whole(), nil)} {
 		viaHTTPAndPicker(t, name, func(f *rig) {
@@ -480,7 +484,7 @@ func TestBackgroundResponsesSpreadOverIdleEngines(t *testing.T) {
 	})
 }
 
-func TestWaiterFollowsABackgroundResponseAtOnce(t *testing.T) {
+func TestQueuedRequestStartsAsSoonAsABackgroundResponseEnds(t *testing.T) {
 	inVirtualFleet(t, "", func(f *rig) {
 		e := f.add("a", responseIn("queued"))
 		f.ask("/v1/responses", backgroundRequest)

@@ -21,7 +21,7 @@ import (
 
 func aborts(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
 
-func TestEngineThatFailsLateDrawsFewRequests(t *testing.T) {
+func TestEngineThatFailsLateAttractsFewRequests(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, api := range streamAPIs {
 		for kind, broken := range map[string]http.HandlerFunc{
@@ -43,7 +43,7 @@ func TestEngineThatFailsLateDrawsFewRequests(t *testing.T) {
 	}
 }
 
-func TestOnlyAWholeGenerationResetsTheBreaker(t *testing.T) {
+func TestOnlyACompleteGenerationResetsTheBreaker(t *testing.T) {
 	for path, opens := range map[string]bool{chatPath: false, "/tokenize": true} {
 		inVirtualFleet(t, path, func(f *rig) {
 			e := f.add("a", nil)
@@ -111,7 +111,7 @@ func TestFailuresOfOneClientMoveOnlyThatClient(t *testing.T) {
 	}
 }
 
-func TestFullEngineFailsNoRequestBesideAFreeOne(t *testing.T) {
+func TestFullEngineFailsNoRequestIfAnotherIsFree(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, api := range streamAPIs {
 		for kind, full := range map[string]http.HandlerFunc{
@@ -211,7 +211,7 @@ func TestLongPromptMovesToALongerContext(t *testing.T) {
 	}
 }
 
-func TestOllamasMissingModelMovesTheRequestOn(t *testing.T) {
+func TestOllamasMissingModelIsRetriedElsewhere(t *testing.T) {
 	inVirtualFleet(t, "/api/chat", func(f *rig) {
 		f.add("a", delayed(time.Second, answers(404, "application/json", `{"error":"model 'm' not found"}`)))
 		done := f.begin("/api/chat", chat("hi"))
@@ -220,7 +220,8 @@ func TestOllamasMissingModelMovesTheRequestOn(t *testing.T) {
 	})
 }
 
-// The engine refuses by the headers, and reads the body when the gateway has released its buffer.
+// The engine rejects the request after its headers, and reads the body only after the gateway has
+// released the body's buffer.
 func TestRefusedAttemptKeepsNeitherBodyNorConnection(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api, body := streamAPIs["chat"], streamed(chat(long(1, 1_500_000)))
@@ -254,7 +255,8 @@ func TestRefusedAttemptKeepsNeitherBodyNorConnection(t *testing.T) {
 	}
 }
 
-// refusesIf answers 400 in words that the gateway does not know, and serves the other requests within a second.
+// refusesIf responds with 400 and a message unknown to the gateway if refuses returns true. It
+// serves other requests within a second.
 func refusesIf(refuses func(r *http.Request, body []byte) bool) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if body, _ := io.ReadAll(r.Body); refuses(r, body) {
@@ -284,7 +286,7 @@ func TestStudyBackendThatFailsAtOnceGetsFewerRequests(t *testing.T) {
 		viaHTTPAndPicker(t, fmt.Sprint(code), func(f *rig) {
 			bad := f.add("bad", delayed(time.Second, chatAnswer))
 			f.add("good", delayed(time.Second, chatAnswer))
-			f.beginMany(4, "m") // so that both serve when one of them turns bad
+			f.beginMany(4, "m") // both have served before one starts to fail
 			bad.answer(answers(code, plainJSON, `{"error":"not like this"}`))
 			failed := f.floodChats(200)
 			if most := map[bool]int{false: 1, true: 20}[f.isPicker()]; failed > most || bad.served.Load() > 30 {
@@ -303,7 +305,7 @@ func TestStudyBackendThatFailsAtOnceGetsFewerRequests(t *testing.T) {
 	}
 }
 
-func TestRequestMovesPastASecondBackendThatRefuses(t *testing.T) {
+func TestRequestIsRetriedPastASecondRejectingBackend(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inVirtualFleet(t, "", func(f *rig) {
 		f.add("good", delayed(time.Second, chatAnswer))
@@ -316,7 +318,7 @@ func TestRequestMovesPastASecondBackendThatRefuses(t *testing.T) {
 	})
 }
 
-func TestOnlyTheRefusedKindAvoidsABackend(t *testing.T) {
+func TestOnlyTheRejectedKindOfRequestAvoidsABackend(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inVirtualFleet(t, "no parser for tools", func(f *rig) {
 		f.add("b", delayed(time.Second, chatAnswer))
@@ -332,9 +334,9 @@ func TestOnlyTheRefusedKindAvoidsABackend(t *testing.T) {
 	})
 }
 
-func TestRequestsThatFailEverywhereMoveNoOthers(t *testing.T) {
+func TestRequestsThatFailEverywhereDoNotRerouteOthers(t *testing.T) {
 	longtest.SkipIfShort(t)
-	for _, bad := range []int{10, 9, 5} { // of ten
+	for _, bad := range []int{10, 9, 5} { // bad requests in every ten
 		inVirtualFleet(t, fmt.Sprint(bad), func(f *rig) {
 			var sent int64
 			engines := []*virtualEngine{f.add("a", refusesWord("wrong")), f.add("b", refusesWord("wrong")), f.add("c", refusesWord("wrong"))}
@@ -351,7 +353,7 @@ func TestRequestsThatFailEverywhereMoveNoOthers(t *testing.T) {
 	}
 }
 
-func TestSingleClientErrorIsBelieved(t *testing.T) {
+func TestSingleClientErrorIsNotRetried(t *testing.T) {
 	inVirtualFleet(t, "", func(f *rig) {
 		a, b := f.add("a", refusesWord("wrong")), f.add("b", refusesWord("wrong"))
 		f.floodChats(4)
@@ -362,7 +364,8 @@ func TestSingleClientErrorIsBelieved(t *testing.T) {
 	})
 }
 
-// addRanked adds a host with the ranks 2 and 3 of a group, which refuses all other numbers.
+// addRanked adds a host that serves the data-parallel ranks 2 and 3 of a group, and rejects all
+// other ranks.
 func (f *rig) addRanked(owner string) (ranked *atomic.Int64) {
 	ranked = new(atomic.Int64)
 	e := f.start("a", refusesIf(func(r *http.Request, _ []byte) bool {
@@ -389,7 +392,7 @@ func TestRustFrontendGetsTheRanksOfItsGroup(t *testing.T) {
 	})
 }
 
-func TestRankIsTheFirstSuspectOfARefusal(t *testing.T) {
+func TestRejectionIsBlamedOnTheRankHeaderFirst(t *testing.T) {
 	viaHTTPAndPicker(t, "", func(f *rig) {
 		f.addRanked("vllm")
 		if failed, most := f.floodChats(30), map[bool]int{true: 2}[f.isPicker()]; failed > most || f.retries() > 11 {
@@ -398,7 +401,7 @@ func TestRankIsTheFirstSuspectOfARefusal(t *testing.T) {
 	})
 }
 
-func TestIDIsASuspectOfRefusals(t *testing.T) {
+func TestRejectionMayBeBlamedOnTheRequestIDHeader(t *testing.T) {
 	for text, most := range map[string]int{"X-Request-Id must be a UUID": 0, "not like this": retry.LongStreak - 1} {
 		inVirtualFleet(t, text, func(f *rig) {
 			f.add("a", func(w http.ResponseWriter, r *http.Request) {
@@ -425,7 +428,7 @@ func TestFailureAtAnOperatorsPathIsNotRepeated(t *testing.T) {
 	}, withCustomPath)
 }
 
-func TestRequestWithoutWorkLeavesAnEngineThatFails(t *testing.T) {
+func TestTokenCountRequestIsRetriedAfterAServerError(t *testing.T) {
 	for _, path := range []string{"/v1/messages/count_tokens", "/v1/responses/input_tokens", "/tokenize"} {
 		for code, want := range map[int]int64{500: 2, 400: 1} {
 			inVirtualFleet(t, fmt.Sprint(path, " ", code), func(f *rig) {
@@ -487,7 +490,7 @@ func TestErrorThatFollowsARequestCountsForNoSecondBreaker(t *testing.T) {
 	})
 }
 
-func TestOpeningBreakerLogsItsErrorAndNoWordOfTheEngine(t *testing.T) {
+func TestOpeningBreakerLogsItsErrorWithoutTheEnginesText(t *testing.T) {
 	for want, answer := range map[string]http.HandlerFunc{
 		"status 502":        answers(502, "application/json", `{"error":{"message":"secret prompt"}}`),
 		"EOF":               func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
@@ -511,7 +514,7 @@ func TestAvoidedBackendIsShownWithItsReason(t *testing.T) {
 	longtest.SkipIfShort(t)
 	tenants := with(func(c *rigConfig) {
 		c.Tenants = people{"main": {Name: "main"}, "monitor": {Name: "monitor"}}
-		c.ShareCaches = true // so that one tenant's prompt draws the other to a
+		c.ShareCaches = true // so that one tenant's prompt attracts the other to "a"
 	})
 	for reason, answer := range map[string]http.HandlerFunc{
 		"client_failures": answers(500, "application/json", `{"error":"CUDA error"}`),
@@ -524,7 +527,8 @@ func TestAvoidedBackendIsShownWithItsReason(t *testing.T) {
 			e := f.addListing("a", `{"id":"m","max_model_len":100}`, chatAnswer)
 			turn := func(i int) string { return chat(long(0, 4000), "fine", long(i, 20)) }
 			f.want(f.ask(chatPath, turn(0), "Authorization", "monitor"), 200)
-			f.addListing("b", `{"id":"m","max_model_len":100000}`, status(400)) // so the prompt is not learned there
+			// "b" rejects the prompt, so the block map does not record it there.
+			f.addListing("b", `{"id":"m","max_model_len":100000}`, status(400))
 			e.answer(answer)
 			for i := range 3 {
 				f.ask(chatPath, turn(i), "Authorization", "main")
@@ -551,7 +555,8 @@ func TestAvoidedBackendIsShownWithItsReason(t *testing.T) {
 	}
 }
 
-// A full queue is avoided for half a second at a time, which status and Prometheus would seldom catch.
+// A backend with a full queue is avoided for only 0.5 s at a time, which the status and Prometheus
+// would seldom catch.
 func TestBriefAvoidanceStaysInStatusForHalfAMinute(t *testing.T) {
 	inVirtualFleet(t, "queue_full", func(f *rig) {
 		f.add("a", status(429))

@@ -16,12 +16,13 @@ import (
 	"kvca/proxy/status/finding"
 )
 
-// addFragile adds six engines that fail each request and then exit. It returns how many have exited.
+// addFragile adds six engines that fail each request and then exit. It returns a counter of exits.
 func (f *rig) addFragile(failure http.HandlerFunc) *atomic.Int64 {
 	exited := new(atomic.Int64)
 	for i := range 6 {
 		e := f.add("e"+strconv.Itoa(i), chatAnswer)
-		exit := sync.OnceFunc(func() { exited.Add(1) }) // an open connection may bring it the request again
+		// The request may reach the engine again over an open connection.
+		exit := sync.OnceFunc(func() { exited.Add(1) })
 		e.answer(delayed(time.Second, func(w http.ResponseWriter, r *http.Request) {
 			exit()
 			e.listener.Close()
@@ -32,7 +33,7 @@ func (f *rig) addFragile(failure http.HandlerFunc) *atomic.Int64 {
 	return exited
 }
 
-// callAsSDK tries three times, unless an answer forbids that.
+// callAsSDK tries up to three times, unless X-Should-Retry forbids it.
 func (f *rig) callAsSDK(body string) (r reply) {
 	for range 3 {
 		r = f.ask(chatPath, body, "Authorization", "lab")
@@ -66,7 +67,7 @@ func TestSDKMayRetryAfterFailuresOfOneEngine(t *testing.T) {
 	})
 }
 
-func TestCrashingRequestIsNamedWithItsTenant(t *testing.T) {
+func TestCrashingRequestIsReportedWithItsTenant(t *testing.T) {
 	inDiagnosedFleet(t, "the engines exit", func(d *diagnosed) {
 		d.addFragile(status(500))
 		id := d.callAsSDK(chat("fatal")).header.Get("X-Request-Id")
@@ -105,7 +106,7 @@ func TestRequestThatCrashedEnginesIsRefusedForAStatedTime(t *testing.T) {
 	})
 }
 
-func TestRefusalAfterCrashesSparesOtherRequests(t *testing.T) {
+func TestRequestBlockedAfterCrashesDoesNotBlockOthers(t *testing.T) {
 	inVirtualFleet(t, "500", func(f *rig) {
 		const fatal = `{"model":"m","prompt_logprobs":1,"messages":[{"role":"user","content":"hi"}]}`
 		for _, id := range []string{"a", "b", "d"} {
@@ -118,7 +119,9 @@ func TestRefusalAfterCrashesSparesOtherRequests(t *testing.T) {
 		f.want(f.ask(chatPath, strings.Replace(fatal, "1", "0", 1), "Authorization", "lab"), 200)
 
 		time.Sleep(time.Minute)
-		f.want(f.ask(chatPath, fatal, "Authorization", "lab"), 200) // it only ran beside the request at fault
+		// The request succeeds, so it had only run at the same time as the one that caused the
+		// crashes.
+		f.want(f.ask(chatPath, fatal, "Authorization", "lab"), 200)
 		c.answer(status(500))
 		if r := f.ask(chatPath, fatal, "Authorization", "lab"); r.header.Get("X-Should-Retry") != "" {
 			f.Errorf("a whole answer has not cleared the request: %v", r)
@@ -126,7 +129,8 @@ func TestRefusalAfterCrashesSparesOtherRequests(t *testing.T) {
 	}, with(func(c *rigConfig) { c.Tenants = people{"lab": {Name: "lab"}, "shop": {Name: "shop"}} }))
 }
 
-// addCrashing adds an engine whose first request gets 500, as its health check does from then on.
+// addCrashing adds an engine that returns 500 for its first request, and for all later health
+// checks.
 func (f *rig) addCrashing(id string) *virtualEngine {
 	e := f.add(id, chatAnswer)
 	e.answer(func(w http.ResponseWriter, r *http.Request) {
@@ -153,7 +157,7 @@ func TestOneEngineCountsOnceForEachCrash(t *testing.T) {
 	})
 }
 
-func TestOrdinary500RefusesNothing(t *testing.T) {
+func TestOrdinary500BlocksNoRequest(t *testing.T) {
 	viaHTTPAndPicker(t, "500", func(f *rig) {
 		f.add("a", status(500))
 		f.add("b", status(500))
@@ -164,7 +168,7 @@ func TestOrdinary500RefusesNothing(t *testing.T) {
 	})
 }
 
-func TestFlushAfterAFailureIsNoCrashAndNoRestart(t *testing.T) {
+func TestFlushAfterAFailureIsNotACrashOrARestart(t *testing.T) {
 	viaHTTPAndPicker(t, "500", func(f *rig) {
 		ids := []string{"a", "b", "c"}
 		for _, id := range ids {
@@ -201,12 +205,13 @@ func TestPeerRefusesRequestThatCrashedEngines(t *testing.T) {
 	})
 	inVirtualFleet(t, "a peer with other engines", func(f *rig) {
 		f.add("c", chatAnswer)
-		f.proxy.HandleCrashReport(bytes.ReplaceAll(report, []byte("true"), []byte("false"))) // it can't confirm the crashes
+		// This peer cannot confirm the crashes, because it has other engines.
+		f.proxy.HandleCrashReport(bytes.ReplaceAll(report, []byte("true"), []byte("false")))
 		f.want(f.ask(chatPath, chat("fatal")), 200)
 	})
 }
 
-func TestEnginesThatWereDownBeforeRefuseNothing(t *testing.T) {
+func TestEnginesThatWereAlreadyDownBlockNoRequest(t *testing.T) {
 	viaHTTPAndPicker(t, "500", func(f *rig) {
 		for _, id := range []string{"a", "b", "d"} {
 			f.add(id, status(500)).route("/health", status(500))
@@ -227,7 +232,7 @@ func (f *rig) wantRetryable(r reply) {
 	}
 }
 
-func TestTwoEnginesThatGoDownRefuseNothing(t *testing.T) {
+func TestTwoEnginesThatGoDownBlockNoRequest(t *testing.T) {
 	inDiagnosedFleet(t, "a rollout", func(d *diagnosed) {
 		d.addCrashing("a")
 		d.addCrashing("b")
@@ -238,7 +243,7 @@ func TestTwoEnginesThatGoDownRefuseNothing(t *testing.T) {
 	})
 }
 
-func TestFailuresWithAnotherCauseRefuseNothing(t *testing.T) {
+func TestFailuresWithAnotherCauseBlockNoRequest(t *testing.T) {
 	for name, fail := range map[string]func(*rig, *virtualEngine) http.HandlerFunc{
 		"lost hosts": func(_ *rig, e *virtualEngine) http.HandlerFunc {
 			e.frozen.Store(true)
@@ -260,7 +265,7 @@ func TestFailuresWithAnotherCauseRefuseNothing(t *testing.T) {
 	}
 }
 
-func TestEngineThatOutlivesItsOutagesRefusesNothing(t *testing.T) {
+func TestOutagesWithoutARestartBlockNoRequest(t *testing.T) {
 	inVirtualFleet(t, "500", func(f *rig) {
 		e := f.addCrashing("a")
 		e.route("/metrics", answersJSON("process_start_time_seconds 1000\n"))
@@ -274,7 +279,7 @@ func TestEngineThatOutlivesItsOutagesRefusesNothing(t *testing.T) {
 	})
 }
 
-func TestHastyRepeatWaitsForTheThirdEngineToExit(t *testing.T) {
+func TestImmediateClientRetriesCrashThreeEnginesAtMost(t *testing.T) {
 	inVirtualFleet(t, "500", func(f *rig) {
 		var crashed sync.Map
 		for i := range 6 {
@@ -294,7 +299,7 @@ func TestHastyRepeatWaitsForTheThirdEngineToExit(t *testing.T) {
 	})
 }
 
-func TestPortsThatResetRequestsUnreadRefuseNothing(t *testing.T) {
+func TestResetsOfUnreadRequestsBlockNoRequest(t *testing.T) {
 	inVirtualFleet(t, "no server is behind them", func(f *rig) {
 		for i := range 4 {
 			e := f.add("e"+strconv.Itoa(i), chatAnswer)
@@ -309,7 +314,7 @@ func TestPortsThatResetRequestsUnreadRefuseNothing(t *testing.T) {
 	})
 }
 
-// envoyReset answers as a sidecar does whose connection to its engine has failed.
+// envoyReset responds like an Envoy sidecar whose connection to its engine has failed.
 func envoyReset(reason string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set(serviceTimeHeader, "1") // as a data plane would add
@@ -318,7 +323,7 @@ func envoyReset(reason string) http.HandlerFunc {
 	}
 }
 
-// addAlike adds engines with one answer, and returns a function that counts their requests.
+// addAlike adds engines with the same handler, and returns a function that counts their requests.
 func (f *rig) addAlike(count int, answer http.HandlerFunc) (served func() int64) {
 	var engines []*virtualEngine
 	for i := range count {
@@ -332,7 +337,7 @@ func (f *rig) addAlike(count int, answer http.HandlerFunc) (served func() int64)
 	}
 }
 
-func TestErrorIsJudgedByTheWorkBeforeIt(t *testing.T) {
+func TestLateErrorsGetFewerRetriesThanQuickOnes(t *testing.T) {
 	fullQueue := func(w http.ResponseWriter, _ *http.Request) {
 		http.Error(w, "The request queue is full.", http.StatusServiceUnavailable)
 	}
@@ -387,7 +392,7 @@ func TestOneSDKCallCrashesThreeEnginesBehindProxies(t *testing.T) {
 	}
 }
 
-func TestEnginesThatAreDownBehindProxiesRefuseNothing(t *testing.T) {
+func TestEnginesThatAreDownBehindProxiesBlockNoRequest(t *testing.T) {
 	for name, down := range map[string]http.HandlerFunc{"nginx": status(502), "Envoy": delayed(time.Second, envoyReset("connection failure"))} {
 		inVirtualFleet(t, name, func(f *rig) {
 			for i := range 4 {
@@ -400,7 +405,7 @@ func TestEnginesThatAreDownBehindProxiesRefuseNothing(t *testing.T) {
 	}
 }
 
-func TestAllRequestsOfAnEngineThatDiesBehindAProxyMoveOn(t *testing.T) {
+func TestAllRequestsAreRetriedWhenAnEngineDiesBehindAProxy(t *testing.T) {
 	inVirtualFleet(t, "more than the retry budget", func(f *rig) {
 		f.add("a", delayed(5*time.Second, envoyReset("connection termination")))
 		var replies []<-chan reply
@@ -415,7 +420,7 @@ func TestAllRequestsOfAnEngineThatDiesBehindAProxyMoveOn(t *testing.T) {
 	})
 }
 
-func TestTimeLimitOfAProxyIsNamed(t *testing.T) {
+func TestProxyTimeoutIsReported(t *testing.T) {
 	cutAfter := func(limit func() time.Duration) http.HandlerFunc {
 		return func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Type", "text/event-stream")
@@ -447,7 +452,7 @@ func TestTimeLimitOfAProxyIsNamed(t *testing.T) {
 	}
 }
 
-func TestRepeatAvoidsBackendsThatHaveFailedIt(t *testing.T) {
+func TestRepeatedRequestAvoidsBackendsThatHaveFailedIt(t *testing.T) {
 	for _, code := range []int{500, 503} {
 		var report []byte
 		var failed []string
@@ -466,7 +471,7 @@ func TestRepeatAvoidsBackendsThatHaveFailedIt(t *testing.T) {
 					failed = append(failed, id)
 				}
 			}
-			f.want(f.ask(chatPath, chat("odd")), code) // also when all have failed it
+			f.want(f.ask(chatPath, chat("odd")), code) // it is still sent after all backends have failed it
 		}, with(func(c *rigConfig) {
 			c.ReportCrash = func(_ context.Context, sent []byte) {
 				if failed == nil {

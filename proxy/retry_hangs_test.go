@@ -27,11 +27,11 @@ type scheduler struct {
 	paused       atomic.Bool  // an operator has stopped it
 	latched      atomic.Bool  // SGLang's last /health has failed
 	tokens       atomic.Int64 // generated so far
-	blocks       atomic.Int64 // of the cache that are in use, in thousandths
+	blocks       atomic.Int64 // KV cache usage, in thousandths
 	testRequests atomic.Int64
 }
 
-// await waits while the scheduler is stopped, and reports whether the client has stayed.
+// await waits while the scheduler is stopped, and reports whether the client is still connected.
 func (s *scheduler) await(r *http.Request) bool {
 	io.Copy(io.Discard, r.Body)
 	for s.stopped.Load() && r.Context().Err() == nil {
@@ -40,7 +40,7 @@ func (s *scheduler) await(r *http.Request) bool {
 	return r.Context().Err() == nil
 }
 
-// scheduled gives an answer once the scheduler runs.
+// scheduled returns a handler that calls then once the scheduler runs.
 func (s *scheduler) scheduled(then http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if s.await(r) {
@@ -76,7 +76,8 @@ func (s *scheduler) asSGLang() {
 			w.WriteHeader(503)
 		}
 	})
-	// Its /health asks no scheduler, as with SGLANG_ENABLE_HEALTH_ENDPOINT_GENERATION=false.
+	// /health does not involve the scheduler, as with
+	// SGLANG_ENABLE_HEALTH_ENDPOINT_GENERATION=false.
 	s.route("/health_generate", func(w http.ResponseWriter, _ *http.Request) {
 		s.testRequests.Add(1)
 		for i := 0; i < 20 && s.stopped.Load(); i++ {
@@ -91,7 +92,7 @@ func (s *scheduler) asSGLang() {
 
 var testableEngines = map[string]func(*scheduler){"vllm": (*scheduler).asVLLM, "sglang": (*scheduler).asSGLang}
 
-// addScheduler adds the engine "a". kind may be nil for one without metrics.
+// addScheduler adds the engine "a". If kind is nil, the engine has no metrics.
 func (f *rig) addScheduler(kind func(*scheduler)) *scheduler {
 	s := &scheduler{virtualEngine: f.start("a", nil)}
 	s.answer(s.scheduled(chatAnswer))
@@ -116,7 +117,8 @@ func (f *rig) wantReason(want string) {
 	}
 }
 
-// backendMetric is the value of a series of the backend "a" with a reason, 0 if there is none.
+// backendMetric returns a metric's value for the backend "a" and a reason, or 0 if there is no such
+// series.
 func (f *rig) backendMetric(name, reason string) (value float64) {
 	families, err := f.registry.Gather()
 	f.must(err)
@@ -157,7 +159,7 @@ func TestRequestLeavesAHungScheduler(t *testing.T) {
 // stepLimit is how long the engines allow one step by default.
 const stepLimit = 5 * time.Minute
 
-func TestRunningStreamHasTheEnginesLimitForAStep(t *testing.T) {
+func TestRunningStreamMayStallUpToTheEnginesStepLimit(t *testing.T) {
 	longtest.SkipIfShort(t)
 	withWatchdog := func(seconds int) func(*scheduler) {
 		return func(s *scheduler) {
@@ -226,7 +228,7 @@ func TestHungSchedulerIsAvoidedUntilItWorks(t *testing.T) {
 	}
 }
 
-func TestClientsThatGiveUpReachAnotherEngine(t *testing.T) {
+func TestClientsThatTimeOutReachAnotherEngine(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	for engine, kind := range map[string]func(*scheduler){"vllm": (*scheduler).asVLLM, "sglang": (*scheduler).asSGLang, "no metrics": nil} {
@@ -257,7 +259,7 @@ func TestClientsThatGiveUpReachAnotherEngine(t *testing.T) {
 	}
 }
 
-func TestUntestableEngineIsLeftAgainAfterOneMoreClient(t *testing.T) {
+func TestEngineWithoutMetricsIsAvoidedAgainAfterOneMoreTimeout(t *testing.T) {
 	inVirtualFleet(t, "no metrics", func(f *rig) {
 		s := f.addScheduler(nil)
 		s.stopped.Store(true)
@@ -352,7 +354,7 @@ func TestStreamThatFlowsIsProgress(t *testing.T) {
 	})
 }
 
-func TestTokenizingIsNoProgress(t *testing.T) {
+func TestTokenizingDoesNotCountAsProgress(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inVirtualFleet(t, "vllm", func(f *rig) {
 		s := f.addScheduler((*scheduler).asVLLM)
@@ -369,7 +371,7 @@ func TestTokenizingIsNoProgress(t *testing.T) {
 	})
 }
 
-// One step of some minutes looks like a hang, wherever the request goes.
+// A request whose single step takes minutes looks like a hang on every engine.
 func TestRequestThatStallsEveryEngineIsServed(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for engines := 1; engines <= 3; engines++ {
@@ -447,8 +449,9 @@ func TestRequestLeavesAnEngineThatHasGoneToSleep(t *testing.T) {
 	}
 }
 
-// A prefill leg has no output that the gateway passes on: its whole answer is the progress.
-func TestWholeAnswerEndsAProgressGap(t *testing.T) {
+// In disaggregated prefill, the prefill request has no output that the gateway forwards. Its
+// complete response must count as progress.
+func TestCompleteResponseCountsAsProgress(t *testing.T) {
 	inVirtualFleet(t, "sglang", func(f *rig) {
 		s := f.addScheduler((*scheduler).asSGLang)
 		s.answer(delayed(5*time.Second, chatAnswer))
@@ -499,7 +502,7 @@ func TestNodeFollowsAPeerThatHasFoundAStall(t *testing.T) {
 	}
 }
 
-func TestPeersWrongViewHarmsNoEngine(t *testing.T) {
+func TestPeersFalseStallReportDoesNotAffectAnEngine(t *testing.T) {
 	for name, c := range map[string]struct {
 		kind         func(*scheduler)
 		busy         bool // a test request waits, while the counters move
@@ -587,8 +590,8 @@ func TestHungSchedulerLeavesTheOtherEngineItsSlots(t *testing.T) {
 	}
 }
 
-// The node that orders a cluster's queue may have no request of its own at the engine.
-func TestPeersExcessLeavesTheOtherEngineItsSlots(t *testing.T) {
+// The node that manages the cluster's queue may have sent no request of its own to the engine.
+func TestEngineOverloadedByPeersDoesNotReduceOtherEnginesSlots(t *testing.T) {
 	const share = 2
 	inVirtualFleet(t, "twice its slots", func(f *rig) {
 		a := f.add("a", chatAnswer)
@@ -754,7 +757,7 @@ func TestLongErrorPassesWholeUnlessItStalls(t *testing.T) {
 	})
 }
 
-// A proxy before a hung engine may give up on the test request before the gateway does.
+// A proxy in front of a hung engine may time out the test request before the gateway does.
 func TestOnlyARefusedTestRequestHidesAHungScheduler(t *testing.T) {
 	for name, c := range map[string]struct {
 		end        http.HandlerFunc
@@ -777,7 +780,8 @@ func TestOnlyARefusedTestRequestHidesAHungScheduler(t *testing.T) {
 	}
 }
 
-// rankedEngine is a vLLM with two data-parallel ranks. A rank that is not hung makes a step each second for each of its requests.
+// rankedEngine is a vLLM with two data-parallel ranks. A rank that is not hung makes a step each
+// second for each of its requests.
 type rankedEngine struct {
 	steps      [2]atomic.Int64
 	isHung     [2]atomic.Bool
@@ -819,7 +823,7 @@ func (e *rankedEngine) answer(w http.ResponseWriter, r *http.Request) {
 	answersJSON(fmt.Sprintf(`{"choices":[{"message":{"content":"rank %d"},"finish_reason":"stop"}]}`, rank))(w, r)
 }
 
-// askEachSecond returns the replies to so many new chats.
+// askEachSecond sends n new chats, one a second, and returns the replies.
 func (f *rig) askEachSecond(n int) []reply {
 	replies := make([]reply, n)
 	var clients sync.WaitGroup
@@ -885,7 +889,7 @@ func TestRunningStreamHasTheEnginesLimitForAStepOfItsRank(t *testing.T) {
 	}
 }
 
-func TestSlowRanksAndAHungEngineAreNoHungRank(t *testing.T) {
+func TestSlowRanksAndAHungEngineAreNotAHungRank(t *testing.T) {
 	inVirtualFleet(t, "long unstreamed answers", func(f *rig) {
 		f.addTwoRanks("a", 5*time.Minute)
 		for _, r := range f.askEachSecond(4) {

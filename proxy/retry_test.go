@@ -32,7 +32,7 @@ func TestEngineGetsABrokenRequestOnce(t *testing.T) {
 					if r.Header.Get(header) != "k" {
 						f.Errorf("%s did not reach the engine", header)
 					}
-					if scheme != "h2" { // a stream's reset is never a stale connection
+					if scheme != "h2" { // in HTTP/2, a stream reset never looks like a stale connection
 						time.Sleep(time.Second)
 					}
 					aborts(w, r)
@@ -73,7 +73,7 @@ func TestDrainingBackendDoesNotPreventAFallback(t *testing.T) {
 	}, with(func(c *rigConfig) { c.Fallbacks = map[string][]string{"m": {"small"}} }))
 }
 
-func TestClientGetsTheEarlierRefusalIfNothingBetterComes(t *testing.T) {
+func TestClientGetsTheEarlierRejectionIfRetriesFail(t *testing.T) {
 	for name, second := range map[string]http.HandlerFunc{"breaks": aborts, "lacks the path": http.NotFound} {
 		inVirtualFleet(t, name, func(f *rig) {
 			f.add("a", delayed(time.Second, status(429)))
@@ -109,7 +109,7 @@ func TestTransferFieldsDoNotReachATokenizer(t *testing.T) {
 	})
 }
 
-func TestEarlierRefusalStandsIfTheFallbackIsOverItsLimit(t *testing.T) {
+func TestEarlierRejectionIsReturnedIfTheFallbackIsOverItsLimit(t *testing.T) {
 	p := newPurse()
 	inVirtualFleet(t, "503, then 404", func(f *rig) {
 		f.addListing("spare", `{"id":"small"}`, delayed(time.Minute, chatAnswer))
@@ -128,7 +128,7 @@ func TestEarlierRefusalStandsIfTheFallbackIsOverItsLimit(t *testing.T) {
 	}))
 }
 
-// answers is an engine with one answer.
+// answers returns a handler with a fixed response.
 func answers(code int, contentType, text string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)
@@ -139,7 +139,7 @@ func answers(code int, contentType, text string) http.HandlerFunc {
 	}
 }
 
-func TestEachEnginesFullQueueMovesTheRequestOn(t *testing.T) {
+func TestEachEnginesQueueFullErrorIsRetriedElsewhere(t *testing.T) {
 	longtest.SkipIfShort(t)
 	const chats, plain, stream = "/v1/chat/completions", "application/json", "text/event-stream"
 	for name, c := range map[string]struct {
@@ -170,7 +170,7 @@ func TestEachEnginesFullQueueMovesTheRequestOn(t *testing.T) {
 	}
 }
 
-func TestAStreamLeftOpenBehindAnErrorEventIsEnded(t *testing.T) {
+func TestStreamLeftOpenAfterAnErrorEventIsClosed(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		for _, event := range []string{`data: {"error":{"message":"busy","code":400}}` + "\n\n", `error: {"code":500}` + "\n\n"} {
 			g := newRig(t, 1)
@@ -201,7 +201,7 @@ func TestAnswersWithoutUsageAreCounted(t *testing.T) {
 	})
 }
 
-// answersAs answers a chat from one model, whichever the request names.
+// answersAs answers a chat as the given model, whichever model was requested.
 func answersAs(model string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var request struct{ Stream bool }
@@ -215,7 +215,7 @@ func answersAs(model string) http.HandlerFunc {
 	}
 }
 
-func TestBodyThatIsNoAnswerMovesTheRequestOn(t *testing.T) {
+func TestInvalidResponseBodyIsRetriedElsewhere(t *testing.T) {
 	const noPath = `{"error":"Unexpected endpoint or method. (POST /v1/chat/completions)"}`
 	for name, c := range map[string]struct {
 		answer   http.HandlerFunc
@@ -249,7 +249,7 @@ func TestBodyThatIsNoAnswerMovesTheRequestOn(t *testing.T) {
 	}
 }
 
-func TestObjectWithNothingOfAnAnswerMovesTheRequestOn(t *testing.T) {
+func TestObjectWithoutResponseFieldsIsRetriedElsewhere(t *testing.T) {
 	for _, body := range []string{`{}`, `{"message":"Unauthorized"}`, `{"status":"ok"}`, `{"code":500,"msg":"no worker","choices":null}`} {
 		for _, path := range []string{chatPath, "/v1/completions", "/v1/responses", "/v1/messages"} {
 			inVirtualFleet(t, body+path, func(f *rig) {
@@ -264,7 +264,7 @@ func TestObjectWithNothingOfAnAnswerMovesTheRequestOn(t *testing.T) {
 	}
 }
 
-func TestErrorUnderStatus200ThatBlamesTheRequestIsA400(t *testing.T) {
+func TestClientErrorWithStatus200BecomesA400(t *testing.T) {
 	inVirtualFleet(t, "", func(f *rig) {
 		refusal := answersJSON(`{"error":{"message":"no such tool","code":400}}`)
 		a, b := f.add("a", refusal), f.add("b", refusal)
@@ -352,7 +352,7 @@ func TestOtherNamesOfAModelAreHarmless(t *testing.T) {
 	for name, c := range map[string]struct {
 		cards, answered string
 		configured      []string
-		beside          string // the cards of a drained backend
+		beside          string // the model cards of another, drained backend
 	}{
 		"a path":                     {cards: `{"id":"m"}`, answered: "/models/m.gguf"},
 		"served names":               {cards: `{"id":"first","root":"/w"},{"id":"m","root":"/w"}`, answered: "first", beside: `{"id":"m","root":"/other"}`},
@@ -377,7 +377,7 @@ func TestOtherNamesOfAModelAreHarmless(t *testing.T) {
 	}
 }
 
-func TestEnginesOwnFailureUnderA4xxMovesOn(t *testing.T) {
+func TestEngineFailureWithA4xxStatusIsRetriedElsewhere(t *testing.T) {
 	const lmStudio = `{"id":"m","owned_by":"organization_owner"}`
 	for name, c := range map[string]struct {
 		card, message string
@@ -410,14 +410,14 @@ const (
 	completed = "event: response.completed\ndata: {\"type\":\"response.completed\",\"response\":{\"usage\":{\"input_tokens\":700,\"input_tokens_details\":{\"cached_tokens\":512},\"output_tokens\":2}}}\n\n"
 )
 
-// opening is what engines send before they have computed anything.
+// opening returns the events that engines send before they have computed anything.
 func opening(id string) string {
 	return fmt.Sprintf("event: response.created\ndata: {\"response\":{\"id\":%q},\"type\":\"response.created\"}\n\n"+
 		"event: response.in_progress\ndata: {\"response\":{\"id\":%q},\"type\":\"response.in_progress\"}\n\n", id, id)
 }
 
-// An engine may say that it has begun, and be lost before it has computed anything.
-func TestAStreamWithoutOutputMovesOnAndTheClientSeesOneID(t *testing.T) {
+// An engine may send its opening events and then fail before it has computed anything.
+func TestStreamWithoutOutputIsRetriedAndTheClientSeesOneID(t *testing.T) {
 	for name, c := range map[string]struct{ path, body, lost, whole string }{
 		"responses": {"/v1/responses", respond, opening("resp_lost"), opening("resp_kept") + delta + completed},
 		"events without names": {
@@ -440,7 +440,7 @@ func TestAStreamWithoutOutputMovesOnAndTheClientSeesOneID(t *testing.T) {
 						e.answer(func(w http.ResponseWriter, r *http.Request) {
 							io.Copy(io.Discard, r.Body)
 							select {
-							case lost <- e.id: // the first one
+							case lost <- e.id:
 							default:
 							}
 							if len(lost) == 1 && e.served.Load() == 1 && g.engines[0].served.Load()+g.engines[1].served.Load() == 1 {
@@ -462,8 +462,8 @@ func TestAStreamWithoutOutputMovesOnAndTheClientSeesOneID(t *testing.T) {
 	}
 }
 
-// breakOff begins a stream and ends the connection: in the middle of a chunk, or so that
-// HTTP takes it for the end of the answer.
+// breakOff begins a stream and closes the connection. If cut is set, it closes in the middle of a
+// chunk. Otherwise the close looks like the regular end of an HTTP response.
 func breakOff(w http.ResponseWriter, text string, cut bool) {
 	conn, _, err := w.(http.Hijacker).Hijack()
 	if err != nil {
@@ -504,7 +504,7 @@ func TestNothingIsLearnedBeforeTheFirstOutput(t *testing.T) {
 	})
 }
 
-// A client needs the id of a response that is made in the background, to ask for it again.
+// A client needs the ID of a background response in order to poll it.
 func TestTheOpeningOfABackgroundResponseIsPassedOnAtOnce(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
@@ -529,7 +529,7 @@ func TestTheOpeningOfABackgroundResponseIsPassedOnAtOnce(t *testing.T) {
 	})
 }
 
-func TestWhatIsHeldBackIsBounded(t *testing.T) {
+func TestBufferedOpeningEventsAreBounded(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1)
 		seen := make(chan struct{})
@@ -549,7 +549,7 @@ func TestWhatIsHeldBackIsBounded(t *testing.T) {
 	})
 }
 
-func TestRefusalBehindACommentKeepsItsMeaning(t *testing.T) {
+func TestRejectionAfterAKeepaliveKeepsItsMeaning(t *testing.T) {
 	const tooLong = "This model's maximum context length is 8192 tokens."
 	for name, c := range map[string]struct {
 		status                     int
@@ -587,7 +587,7 @@ func TestPairGivesTheClientThePrefillEnginesLastError(t *testing.T) {
 	})
 }
 
-func TestDisguisedFailureBehindACommentIsNoInvalidPrompt(t *testing.T) {
+func TestDisguisedFailureAfterAKeepaliveIsNotAnInvalidPrompt(t *testing.T) {
 	const failure = `{"error":{"message":"500: out of memory","type":"invalid_request_error","code":400}}`
 	inVirtualFleet(t, "SGLang", func(f *rig) {
 		f.addListing("a", `{"id":"m","owned_by":"sglang"}`, delayed(20*time.Second, answers(400, "application/json", failure)))
@@ -596,7 +596,7 @@ func TestDisguisedFailureBehindACommentIsNoInvalidPrompt(t *testing.T) {
 	})
 }
 
-func TestRefusalForLengthBehindACommentGivesWayToTheLongerEnginesFailure(t *testing.T) {
+func TestLongerEnginesFailureReplacesALengthErrorAfterAKeepalive(t *testing.T) {
 	const tooLong = `{"error":{"message":"This model's maximum context length is 8192 tokens."}}`
 	inVirtualFleet(t, "the longer engine breaks", func(f *rig) {
 		var asked atomic.Int64

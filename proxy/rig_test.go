@@ -44,7 +44,8 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	intake.OnBufferRelease = func(b []byte) { clear(b) } // no JSON has a zero byte
+	// Zeroed buffers expose any use after release, since valid JSON has no zero byte.
+	intake.OnBufferRelease = func(b []byte) { clear(b) }
 	answer.OnRelease = intake.OnBufferRelease
 	goleak.VerifyTestMain(m)
 }
@@ -52,8 +53,8 @@ func TestMain(m *testing.M) {
 // rig is the test gateway: a whole proxy in front of test engines. It runs in virtual time on an
 // in-memory network, unless a test needs real sockets and passes onLoopback.
 //
-// When its test ends, the gateway must be at rest: no load, no reservation, no tentative location,
-// and nothing logged as an error.
+// When the test ends, the rig checks that the gateway has no load, no reservation and no
+// unconfirmed block map entry left, and that it has logged no error.
 type rig struct {
 	*testing.T
 	proxy    *Proxy
@@ -70,18 +71,18 @@ type rig struct {
 
 	// These fields are only set in virtual time.
 	network *simtest.Network
-	scheme  string       // of the engines that are added next: one of schemes
+	scheme  string       // URL scheme of the next engines, one of schemes
 	http    *http.Client // opens a connection for each request
 	servers []*http.Server
 }
 
-// testEngine is an engine whose answers a test decides.
+// testEngine is a fake engine whose responses the test controls.
 type testEngine struct {
 	*httptest.Server
 	id     string
 	model  string
-	owner  string       // of its model card, which tells the kind of engine
-	served atomic.Int64 // requests beyond probes
+	owner  string       // owned_by in its model card, which identifies the engine type
+	served atomic.Int64 // requests other than probes
 	serve  atomic.Pointer[http.HandlerFunc]
 }
 
@@ -100,22 +101,23 @@ func (e *testEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// chatAnswer is what a test engine answers unless told otherwise.
+// chatAnswer is the default handler of a test engine.
 func chatAnswer(w http.ResponseWriter, r *http.Request) {
 	io.Copy(io.Discard, r.Body)
 	w.Header().Set("Content-Type", "application/json")
 	io.WriteString(w, `{"id":"chatcmpl-1","object":"chat.completion","created":1,"model":"m","choices":[{"index":0,"message":{"role":"assistant","content":"fine"},"finish_reason":"stop"}],"usage":{"prompt_tokens":100,"completion_tokens":1,"total_tokens":101,"prompt_tokens_details":{"cached_tokens":60}}}`)
 }
 
-// saying passes as an answer of any API. It has a text, by which a test tells what the engine has got or which engine it was.
+// saying returns a response that is valid for any API and contains text. Tests use the text to see
+// what the engine received, or which engine responded.
 func saying(text string) string { return asAnswer(`{"said":` + strconv.Quote(text) + `}`) }
 
-// asAnswer adds what an answer of any API needs to an object that has members.
+// asAnswer adds the fields that each API's response needs to a non-empty JSON object.
 func asAnswer(object string) string {
 	return strings.TrimSuffix(object, "}") + `,"choices":[],"content":[],"output":[]}`
 }
 
-// rigConfig is all that options may set of a rig's proxy.
+// rigConfig holds the proxy settings that a rigOption can change.
 type rigConfig struct {
 	setup.Config
 	setup.Services
@@ -262,7 +264,7 @@ func (g *rig) facts(id string) *fleet.Backend {
 	return nil
 }
 
-// await waits for a condition that must come true by itself.
+// await waits up to 10 s for a condition.
 func (g *rig) await(what string, ok func() bool) {
 	g.Helper()
 	for end := time.Now().Add(10 * time.Second); !ok(); time.Sleep(time.Millisecond) {
@@ -339,7 +341,7 @@ func read(t testing.TB, resp *http.Response) string {
 	return string(b)
 }
 
-// chat is a chat body with the given messages, roles in turn from user.
+// chat returns a chat body with the given messages. The roles alternate, starting with "user".
 func chat(messages ...string) string {
 	type message struct {
 		Role    string `json:"role"`
@@ -353,7 +355,7 @@ func chat(messages ...string) string {
 	return string(b)
 }
 
-// long is a text of n bytes that no other seed gives.
+// long returns a pseudo-random text of n bytes that is unique to the seed.
 func long(seed, n int) string {
 	r := rand.New(rand.NewPCG(uint64(seed), 7))
 	b := make([]byte, n)
@@ -363,7 +365,7 @@ func long(seed, n int) string {
 	return string(b)
 }
 
-// codeOf is the stable code of an error answer, in either API's shape.
+// codeOf returns the stable code of an error response, in OpenAI's or Anthropic's format.
 func codeOf(t testing.TB, body string) string {
 	t.Helper()
 	var e struct {
@@ -433,7 +435,8 @@ func (g *rig) dialGateway() (net.Conn, error) {
 	return g.network.Host("client").Dial(g.Context(), address)
 }
 
-// startServer serves h on the rig's network. The edits apply before the server starts. The caller closes it.
+// startServer serves h on the rig's network. The edits apply before the server starts. The caller
+// closes it.
 func (g *rig) startServer(h http.Handler, edits ...func(*httptest.Server)) *httptest.Server {
 	s := g.unstartedServer(h)
 	for _, edit := range edits {
@@ -458,7 +461,7 @@ func (g *rig) unstartedServer(h http.Handler) *httptest.Server {
 	return &httptest.Server{Listener: port, Config: &http.Server{Handler: h}}
 }
 
-// dataPlane is an Envoy, and the picker that it asks.
+// dataPlane is a simulated Envoy and the endpoint picker that it calls.
 type dataPlane struct {
 	*simenvoy.Plane
 	server *picker.Server
@@ -483,7 +486,7 @@ func behindDataPlane(t *testing.T, name string, test func(*rig, *dataPlane), opt
 			return f.dialFrom("client")(ctx, network, "envoy:80")
 		}
 		test(f, plane)
-		f.atRest() // while the connection is open
+		f.atRest() // checks for leaks before the picker connection closes
 	}, options...)
 }
 
@@ -542,8 +545,7 @@ func newWireRig(t *testing.T, options ...rigOption) (*rig, *wire) {
 	return g, w
 }
 
-// wireRequest is a request as an engine finds it in its connection, read as strictly
-// as can be.
+// wireRequest is a request as the engine received it, parsed as strictly as possible.
 type wireRequest struct {
 	line   string
 	header []string
@@ -556,7 +558,6 @@ func (r *wireRequest) has(name string) bool {
 	})
 }
 
-// values are the values of a header.
 func (r *wireRequest) values(name string) (values []string) {
 	for _, line := range r.header {
 		if n, v, _ := strings.Cut(line, ": "); strings.EqualFold(n, name) {
@@ -566,7 +567,7 @@ func (r *wireRequest) values(name string) (values []string) {
 	return values
 }
 
-// take returns what clients' requests the engine was sent since the last call.
+// take returns the client requests that the engine has received since the last call.
 func (w *wire) take(t *testing.T) (requests []wireRequest) {
 	t.Helper()
 	w.mu.Lock()
@@ -584,8 +585,8 @@ func (w *wire) take(t *testing.T) (requests []wireRequest) {
 	return requests
 }
 
-// readWire takes one request off the stream. What could be read in two ways is an
-// error: it was sent by the gateway.
+// readWire parses one request from the stream. Any ambiguity fails the test, since the gateway
+// wrote the request.
 func readWire(t *testing.T, stream *bytes.Buffer) wireRequest {
 	t.Helper()
 	head, rest, ok := bytes.Cut(stream.Bytes(), []byte("\r\n\r\n"))
@@ -623,8 +624,8 @@ func readWire(t *testing.T, stream *bytes.Buffer) wireRequest {
 	return r
 }
 
-// raw sends bytes to the gateway and returns the statuses of all that it answers, until
-// it closes or has been silent for a while.
+// raw sends bytes to the gateway, and returns the status of each response until the gateway closes
+// the connection or goes silent.
 func (g *rig) raw(payload string) (statuses []int) {
 	g.Helper()
 	conn, err := g.dialGateway()
@@ -637,7 +638,7 @@ func (g *rig) raw(payload string) (statuses []int) {
 	}
 	answers := bufio.NewReader(conn)
 	for {
-		wait := 5 * time.Second // there is one answer at least
+		wait := 5 * time.Second // at least one response is expected
 		if len(statuses) > 0 {
 			wait = 150 * time.Millisecond
 		}
@@ -653,7 +654,7 @@ func (g *rig) raw(payload string) (statuses []int) {
 	}
 }
 
-// Frames of HTTP/2, made by hand: a client library would refuse what is tried here.
+// The tests build HTTP/2 frames themselves, since a client library would not send invalid ones.
 const (
 	h2Preface  = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 	h2Data     = 0
@@ -706,8 +707,8 @@ func h2Read(r io.Reader) (kind, flags byte, stream uint32, payload []byte, err e
 	return head[3], head[4], binary.BigEndian.Uint32(head[5:]), payload, err
 }
 
-// h2Ended reads until the stream or the connection has ended. answered is whether
-// there were headers.
+// h2Ended reads until the stream or the connection has ended. answered reports whether response
+// headers arrived.
 func h2Ended(r io.Reader, stream uint32) (answered bool, err error) {
 	for {
 		kind, flags, s, _, err := h2Read(r)

@@ -71,7 +71,7 @@ func withQueue(maxActive int) rigOption {
 	})
 }
 
-// inVirtualTime runs a test with a clock of its own, which jumps ahead whenever all goroutines wait.
+// inVirtualTime runs a test with a fake clock, which jumps ahead whenever all goroutines wait.
 func inVirtualTime(t *testing.T, test func(t *testing.T)) {
 	t.Helper()
 	simtest.Test(t, func(t *testing.T) {
@@ -80,8 +80,8 @@ func inVirtualTime(t *testing.T, test func(t *testing.T)) {
 	})
 }
 
-// inVirtualFleet runs a subtest in virtual time, with a gateway that has no engines yet. The gateway
-// has the product's default timings and log level.
+// inVirtualFleet runs a subtest in virtual time, with a gateway that has no engines yet. The
+// gateway has the product's default timings and log level.
 func inVirtualFleet(t *testing.T, name string, test func(f *rig), options ...rigOption) {
 	t.Run(name, func(t *testing.T) {
 		inVirtualTime(t, func(t *testing.T) {
@@ -173,7 +173,7 @@ func (f *rig) addListing(id, cards string, answer http.HandlerFunc) *virtualEngi
 	return e
 }
 
-// reply is what a client got. text lacks the keep-alives.
+// reply is the response that a client received. text omits the keep-alives.
 type reply struct {
 	status        int
 	backend, text string
@@ -214,7 +214,7 @@ func (f *rig) request(method, url, body string, header ...string) reply {
 	}
 }
 
-// begin sends a request, and returns when it can get no further without time passing.
+// begin sends a request in the background, and returns when all goroutines are blocked.
 func (f *rig) begin(path, body string, header ...string) <-chan reply {
 	done := make(chan reply, 1)
 	go func() { done <- f.request(http.MethodPost, "http://gateway"+path, body, header...) }()
@@ -235,7 +235,7 @@ func (f *rig) want(r reply, status int, words ...string) {
 	}
 }
 
-// flood sends n different requests, one each gap, and counts the replies that lack the word.
+// flood sends n requests, gap apart, and counts the replies that do not contain word.
 func (f *rig) flood(n int, gap time.Duration, word string, request func(i int) <-chan reply) (failed int) {
 	var pending []<-chan reply
 	for i := range n {
@@ -254,7 +254,8 @@ func (f *rig) breakerOpened() bool {
 	return strings.Contains(f.log.String(), "breaker opened")
 }
 
-// streamAPI has the parts of one API's stream. failure has verbs for a status, a type and a message.
+// streamAPI has the parts of one API's stream. failure is a format string that takes a status, a
+// type and a message.
 type streamAPI struct {
 	path, request, contentType      string
 	opening, token, ending, failure string
@@ -303,7 +304,8 @@ func (a streamAPI) sends(text string, then http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-// diagnosed is a fleet whose node logs its findings, and whose status is read every two seconds.
+// diagnosed is a rig whose node logs its findings (the problems that kvca status reports), and
+// whose status is read every two seconds.
 type diagnosed struct {
 	*rig
 	admin   http.Handler
@@ -334,7 +336,8 @@ func (d *diagnosed) status() (s clusterstatus.Status) {
 	return s
 }
 
-// wantOnly waits a minute at most for one finding with these words, in status, the metric and the log.
+// wantOnly waits up to a minute for exactly one finding with these words, and checks that it
+// appears in the status, the metric and the log.
 func (d *diagnosed) wantOnly(kind, where string, words ...string) {
 	d.Helper()
 	var found []finding.Finding
@@ -360,7 +363,7 @@ func (d *diagnosed) wantOnly(kind, where string, words ...string) {
 	}
 }
 
-// wantNone watches the status for that long.
+// wantNone checks that the status shows no finding for the given time.
 func (d *diagnosed) wantNone(watch time.Duration) {
 	d.Helper()
 	for end := time.Now().Add(watch); time.Now().Before(end); time.Sleep(2 * time.Second) {

@@ -17,8 +17,9 @@ import (
 	"kvca/proxy/status/finding"
 )
 
-// cuttingServer is an Ollama with the model m, whose tokens have four bytes. It loads the model again for another num_ctx, drops the
-// oldest messages of a prompt that exceeds its context, and counts only the tokens that it has kept.
+// cuttingServer is a fake Ollama with the model m and four bytes per token. It reloads the model
+// when num_ctx changes, drops the oldest messages of a prompt that exceeds its context, and counts
+// only the tokens that it has kept.
 type cuttingServer struct {
 	*virtualEngine
 	mu                           sync.Mutex
@@ -27,7 +28,8 @@ type cuttingServer struct {
 	lastPrompt                   string
 }
 
-// addCuttingServer adds a server with a default context, and the model loaded with another or the same one; 0 for not at all.
+// addCuttingServer adds a server with the default context length byDefault. The model is loaded
+// with the context length loaded, or not at all if that is 0.
 func (f *rig) addCuttingServer(id string, byDefault, loaded int) *cuttingServer {
 	s := &cuttingServer{byDefault: byDefault, loaded: loaded, trainedOn: 65536}
 	s.virtualEngine = f.start(id, s.chat)
@@ -125,14 +127,14 @@ func (f *rig) askOllama(path string, numCtx int, messages ...string) reply {
 	return r
 }
 
-// aboutDocument is a chat about a text of so many tokens.
+// aboutDocument returns a chat about a text with the given number of tokens.
 func aboutDocument(seed, tokens int) []string {
 	return []string{long(seed, 4*tokens), "I have read it.", "Sum it up."}
 }
 
 const ollamaChatPath = "/api/chat"
 
-func TestPromptsAvoidAServerThatWouldCutThem(t *testing.T) {
+func TestPromptsAvoidAServerThatWouldTruncateThem(t *testing.T) {
 	for _, path := range []string{chatPath, ollamaChatPath} {
 		viaHTTPAndPicker(t, path, func(f *rig) {
 			short := f.addCuttingServer("short", 4096, 4096)
@@ -146,7 +148,8 @@ func TestPromptsAvoidAServerThatWouldCutThem(t *testing.T) {
 			for i := range 60 {
 				f.askOllama(path, 0, long(100+i, 4000))
 			}
-			// Its cache is full sooner, so it gets 17 on average, with a deviation of 2.
+			// The short server's cache fills sooner, so it gets 17 prompts on average, with a
+			// deviation of 2.
 			if answers, _, _ := short.counts(); answers < 7 || answers > 30 {
 				f.Errorf("the short server got %d of 60 short prompts, want 7 to 30", answers)
 			}
@@ -154,7 +157,7 @@ func TestPromptsAvoidAServerThatWouldCutThem(t *testing.T) {
 	}
 }
 
-func TestGrowingChatMovesBeforeItIsCut(t *testing.T) {
+func TestGrowingChatMovesBeforeItIsTruncated(t *testing.T) {
 	inVirtualFleet(t, "4,096 tokens", func(f *rig) {
 		short := f.addCuttingServer("short", 4096, 4096)
 		history := []string{long(0, 2000)}
@@ -243,7 +246,7 @@ func TestLoadByAnotherNodeChangesNoDefault(t *testing.T) {
 	})
 }
 
-func TestCutPromptsAreAFindingAndNoEviction(t *testing.T) {
+func TestTruncatedPromptsAreAFindingAndNotAnEviction(t *testing.T) {
 	play := func(d *diagnosed, context int) {
 		d.addCuttingServer("a", context, context)
 		history := []string{long(0, 3000)}
@@ -267,7 +270,7 @@ func TestCutPromptsAreAFindingAndNoEviction(t *testing.T) {
 	})
 }
 
-// limitedTo answers as vLLM does with a context of so many tokens, each of four bytes.
+// limitedTo responds like a vLLM with the given context length, at four bytes per token.
 func limitedTo(tokens int) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if size, _ := io.Copy(io.Discard, r.Body); int(size)/4 > tokens {
@@ -283,7 +286,7 @@ func (f *rig) addLimited(id, model string, tokens int) *virtualEngine {
 	return f.addListing(id, fmt.Sprintf(`{"id":%q,"max_model_len":%d}`, model, tokens), limitedTo(tokens))
 }
 
-func TestRefusalIsPreferredToACut(t *testing.T) {
+func TestRejectionIsPreferredToTruncation(t *testing.T) {
 	inVirtualFleet(t, "vLLM beside Ollama", func(f *rig) {
 		f.addLimited("refuses", "m:latest", 4096)
 		f.addCuttingServer("cuts", 8192, 8192)
@@ -296,7 +299,7 @@ func TestRefusalIsPreferredToACut(t *testing.T) {
 	})
 }
 
-func TestOtherEnginesThatCutAreAvoidedToo(t *testing.T) {
+func TestOtherEnginesThatTruncateAreAvoidedToo(t *testing.T) {
 	for owner, routes := range map[string]map[string]string{
 		"sglang": {
 			"/v1/models":   `{"data":[{"id":"m","owned_by":"sglang","max_model_len":%d}]}`,
@@ -324,7 +327,7 @@ func TestOtherEnginesThatCutAreAvoidedToo(t *testing.T) {
 	}
 }
 
-func TestPromptIsNotCalledTooLongWhileTheLongerBackendIsAway(t *testing.T) {
+func TestPromptIsNotReportedTooLongWhileTheLongerBackendIsDown(t *testing.T) {
 	inVirtualFleet(t, "drained", func(f *rig) {
 		f.addLimited("short", "m", 4096)
 		f.addLimited("long", "m", 16384)
@@ -343,7 +346,8 @@ func TestPromptIsNotCalledTooLongWhileTheLongerBackendIsAway(t *testing.T) {
 	})
 }
 
-// addConfirmedServer adds a cuttingServer that has answered a request with its default context. Other servers must be drained.
+// addConfirmedServer adds a cuttingServer that has answered a request with its default context.
+// Other servers must be drained.
 func (f *rig) addConfirmedServer(id string, tokens int) *cuttingServer {
 	s := f.addCuttingServer(id, tokens, tokens)
 	f.askOllama(chatPath, 0, "hi")
@@ -361,7 +365,7 @@ func (s *cuttingServer) wantAnswers(f *rig, want int) {
 
 const asStream = `"stream":true`
 
-func TestPromptThatEveryServerWouldCutGets400(t *testing.T) {
+func TestPromptThatEveryServerWouldTruncateGets400(t *testing.T) {
 	viaHTTPAndPicker(t, "loaded", func(f *rig) {
 		s := f.addConfirmedServer("a", 4096)
 		text := long(1, 40_000)
@@ -381,7 +385,7 @@ func TestPromptThatEveryServerWouldCutGets400(t *testing.T) {
 	})
 }
 
-func TestPromptIsCutWhereThatIsAskedFor(t *testing.T) {
+func TestPromptIsTruncatedIfThatIsRequested(t *testing.T) {
 	document := chat(aboutDocument(1, 10_000)...)
 	inVirtualFleet(t, "by the client", func(f *rig) {
 		f.addConfirmedServer("a", 4096)
@@ -411,7 +415,7 @@ func TestLongBodyWithAShortPromptIsServed(t *testing.T) {
 	})
 }
 
-func TestCuttingServerIsNoLastResort(t *testing.T) {
+func TestTruncatingServerIsNotALastResort(t *testing.T) {
 	document := chat(aboutDocument(1, 10_000)...)
 	viaHTTPAndPicker(t, "the longer server is drained", func(f *rig) {
 		short := f.addConfirmedServer("short", 4096)
@@ -435,7 +439,7 @@ func TestCuttingServerIsNoLastResort(t *testing.T) {
 		f.must(f.pool.Drain("spare"))
 		f.want(f.ask(chatPath, document), 503, "enough context")
 		f.must(f.pool.Undrain("spare"))
-		f.addLimited("refuses", "m:latest", 4096) // the model can answer, and its answer is a refusal
+		f.addLimited("refuses", "m:latest", 4096) // the model is now available, and rejects the prompt
 		f.want(f.ask(chatPath, document), 400)
 		short.wantAnswers(f, 0)
 	}, with(func(c *rigConfig) { c.Fallbacks = map[string][]string{"m:latest": {"small"}} }))
@@ -449,14 +453,14 @@ func TestContextOfAColdModelIsReadBeforeTheFirstOutput(t *testing.T) {
 		f.want(f.ask(chatPath, document), 400)
 		s.wantAnswers(f, 1)
 
-		s.with(func() { s.byDefault, s.loaded = 32768, 0 }) // a restart, as the refusal advises
+		s.with(func() { s.byDefault, s.loaded = 32768, 0 }) // a restart, as the error message advises
 		time.Sleep(10 * time.Second)
 		f.want(f.ask(chatPath, document), 200)
 	})
 }
 
-func TestAnswerWhoseUsageProvesACutIsWithheld(t *testing.T) {
-	document := chat(aboutDocument(1, 4400)...) // too near the context to tell beforehand
+func TestResponseWhoseUsageProvesTruncationIsWithheld(t *testing.T) {
+	document := chat(aboutDocument(1, 4400)...) // too close to the limit to reject in advance
 	inVirtualFleet(t, "whole", func(f *rig) {
 		s := f.addConfirmedServer("a", 4096)
 		f.want(f.ask(chatPath, document), 400, "context_length_exceeded")
@@ -478,7 +482,8 @@ func TestAnswerWhoseUsageProvesACutIsWithheld(t *testing.T) {
 	})
 }
 
-// countingStreams has the last events of each API's stream, for a count of prompt tokens. Ollama opens a message with an estimate.
+// countingStreams has the last events of each API's stream, as format strings that take the number
+// of prompt tokens. On /v1/messages, Ollama's first event has only an estimate.
 var countingStreams = map[string]struct{ opening, ending, errorEvent string }{
 	"chat": {"", `data: {"choices":[],"usage":{"prompt_tokens":%d,"completion_tokens":1}}` + "\n\ndata: [DONE]\n\n", `data: {"error"`},
 	"messages": {
@@ -488,7 +493,7 @@ var countingStreams = map[string]struct{ opening, ending, errorEvent string }{
 	"responses": {"", "event: response.completed\n" + `data: {"response":{"usage":{"input_tokens":%d,"output_tokens":1}}}` + "\n\n", "event: response.failed"},
 }
 
-// chinese returns so many varied characters.
+// chinese returns the given number of varied Chinese characters.
 func chinese(length int) string {
 	text := make([]rune, length)
 	for i := range text {
@@ -530,7 +535,8 @@ func TestChinesePromptThatFitsNowhereReachesNoServer(t *testing.T) {
 }
 
 func TestEmbeddingOfATruncatedInputIsWithheld(t *testing.T) {
-	counts := func(tokens int) http.HandlerFunc { // the vector is longer than what is held back of other embeddings
+	// The vector is longer than the part of an embedding response that the gateway usually buffers.
+	counts := func(tokens int) http.HandlerFunc {
 		return answersJSON(fmt.Sprintf(`{"data":[{"embedding":[%s0]}],"usage":{"prompt_tokens":%d}}`, strings.Repeat("0.0123456789,", 4096), tokens))
 	}
 	ids := func(count int) []int { return slices.Repeat([]int{15339}, count) }
@@ -648,7 +654,7 @@ func TestPromptThatFitsNowhereDoesNotWaitInTheQueue(t *testing.T) {
 	}, withQueue(1))
 }
 
-// takesUpTo refuses a request that has more tokens, of four bytes each.
+// takesUpTo rejects a request with more than the given number of tokens, at four bytes per token.
 func takesUpTo(tokens int) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if body, _ := io.ReadAll(r.Body); len(body)/4 > tokens {
@@ -663,7 +669,7 @@ func (f *rig) askChatsOf(n, bytes int) (failed int) {
 	return f.flood(n, 1100*time.Millisecond, "fine", func(i int) <-chan reply { return f.begin(chatPath, chat(long(bytes+i, bytes))) })
 }
 
-func TestRefusalForLengthMovesOnWhereTheListedContextDoesNotExplainIt(t *testing.T) {
+func TestLengthErrorIsRetriedIfTheListedContextDoesNotExplainIt(t *testing.T) {
 	const unlisted = `{"id":"m"}`
 	for name, c := range map[string]struct{ short, long string }{
 		"neither":                  {unlisted, unlisted},
@@ -716,14 +722,14 @@ func TestLongPromptFindsTheOneLongEngineAmongMany(t *testing.T) {
 			f.add(fmt.Sprint("short", i), takesUpTo(1000))
 		}
 		f.add("long", takesUpTo(20_000))
-		// A prompt that fails has found at least seven short engines that were not known.
+		// Each failed prompt has discovered at least seven more engines with a short context.
 		if failed := f.askChatsOf(40, 16_000); failed > 40/7 {
 			f.Errorf("%d of 40 failed, although refusals are remembered", failed)
 		}
 	})
 }
 
-func TestSGLangsContextIsItsPool(t *testing.T) {
+func TestSGLangsContextIsLimitedByItsKVPool(t *testing.T) {
 	for pool, want := range map[int]int64{0: 131_072, 16_000: 16_000, 131_071: 131_072, 131_072: 131_072} {
 		inVirtualFleet(t, fmt.Sprint(pool), func(f *rig) {
 			e := f.start("a", chatAnswer)

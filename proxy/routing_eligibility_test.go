@@ -23,7 +23,7 @@ import (
 	"kvca/router/fleet"
 )
 
-// peakCounter has the most requests that an engine had at once.
+// peakCounter records the highest number of concurrent requests at an engine.
 type peakCounter struct {
 	mu           sync.Mutex
 	active, most int
@@ -42,7 +42,7 @@ func (c *peakCounter) peak() int {
 	return c.most
 }
 
-// answers takes answerTime, and then answers.
+// answers returns a handler that waits for answerTime and then calls then.
 func (c *peakCounter) answers(then http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		c.add(1)
@@ -91,7 +91,7 @@ type backendState struct {
 	enter       func(f *rig, e *virtualEngine)
 }
 
-// withRoute is the state of an engine that has answered well, and then answers one path otherwise.
+// withRoute returns a setup in which an engine starts healthy, and then serves path with answer.
 func withRoute(path string, answer http.HandlerFunc) func(*rig, *virtualEngine) {
 	return func(f *rig, e *virtualEngine) {
 		e.route("/metrics", answers(200, "text/plain", ""))
@@ -105,7 +105,7 @@ var backendStates = map[string]backendState{
 	"healthy": {fleet.Eligible, func(f *rig, e *virtualEngine) { f.register(backend.Config{ID: e.id}) }},
 	"breaker open": {fleet.LastResortFailing, func(f *rig, e *virtualEngine) {
 		f.register(backend.Config{ID: e.id})
-		f.kill(f.add("dead", nil)) // or the only backend would stay in service
+		f.kill(f.add("dead", nil)) // otherwise the only backend would stay in service
 		for prompt := range uint64(3) {
 			f.pool.Get(e.id).ReportEnd(upstream.BadStatus, backend.Origin{Prompt: prompt}, nil)
 		}
@@ -190,12 +190,12 @@ func TestAllPartsAgreeOnWhichBackendTakesARequest(t *testing.T) {
 	}
 }
 
-func TestRetryTakesALastResortOnlyInPlaceOfNoAnswer(t *testing.T) {
+func TestRetryUsesALastResortOnlyIfThereWasNoResponse(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for state, s := range backendStates {
 		for failure, answer := range map[string]http.HandlerFunc{"refusal": status(429), "no answer": aborts} {
 			forEachSetup(func(name string, _, fallback bool, options []rigOption) {
-				want := "first" // its error
+				want := "first" // the client gets the first engine's error
 				switch {
 				case s.eligibility == fleet.Eligible:
 					want = "a"
@@ -213,7 +213,8 @@ func TestRetryTakesALastResortOnlyInPlaceOfNoAnswer(t *testing.T) {
 					})
 					done := f.begin(chatPath, chat("hi"))
 					s.enter(f, f.start("a", chatAnswer))
-					time.Sleep(100 * time.Millisecond) // or the connection would count as closed while idle
+					// Without this pause, the connection would count as closed while idle.
+					time.Sleep(100 * time.Millisecond)
 					close(fail)
 					if r := <-done; (r.status == 200) == (want == "first") || r.status == 200 && r.backend != want {
 						f.Errorf("%v, want the outcome of %q", r, want)
@@ -338,7 +339,7 @@ func TestRetriesEnterTheQueueOfTheFallbackModel(t *testing.T) {
 	}, withQueue(2), withFallback)
 }
 
-func TestWaiterThatStayedForAReplacementKeepsItsFallback(t *testing.T) {
+func TestQueuedRequestThatWaitedForAReplacementKeepsItsFallback(t *testing.T) {
 	inVirtualFleet(t, "the replacement goes too", func(f *rig) {
 		f.addListing("spare", `{"id":"small"}`, chatAnswer)
 		f.add("old", delayed(time.Minute, chatAnswer))
@@ -376,7 +377,7 @@ func TestRetryThatLosesItsLastEngineWhileItWaitsGoesToTheFallback(t *testing.T) 
 	}, withQueue(1), withFallback)
 }
 
-// byModel answers requests for the model small in one way, and others in another.
+// byModel serves requests for the model "small" with small, and all others with big.
 func byModel(big, small http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), `"small"`) {
@@ -440,8 +441,8 @@ func TestFallbackDoesNotWaitForModelLists(t *testing.T) {
 	}, withFallback)
 }
 
-// Each reading keeps the engine's watcher from its health checks.
-func TestFallbackTrafficLeavesASilentModelListAlone(t *testing.T) {
+// While a read of the model list hangs, the engine's watcher runs no health checks.
+func TestFallbackTrafficRarelyReadsAHangingModelList(t *testing.T) {
 	inVirtualFleet(t, "a minute", func(f *rig) {
 		f.addListing("spare", `{"id":"small"}`, chatAnswer)
 		var readings atomic.Int64
@@ -471,8 +472,9 @@ func adapterCards(numbers ...int) string {
 func TestAdaptersShareTheSlotsOfTheirEngines(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, c := range map[string]struct {
-		adapters [][]int // of each engine
-		// most is above slots where requests that enter together may choose one engine, and so leave room on the next.
+		adapters [][]int // the adapters of each engine
+		// slots and most bound the peak concurrency. most may exceed slots if requests that are
+		// admitted together can choose the same engine, and so leave capacity free on another.
 		slots, most int
 	}{
 		"on one engine":    {[][]int{{0, 1, 2, 3, 4, 5, 6}}, 2, 2},
@@ -556,7 +558,7 @@ func (f *rig) setShare(percent float64) {
 	f.must(f.proxy.Reconfigure(cfg))
 }
 
-// addTrial adds the engine "old", and "new" in the group next.
+// addTrial sets up a canary: the engine "old", and the engine "new" in the group "next".
 func (f *rig) addTrial(answer http.HandlerFunc) (old, next *virtualEngine) {
 	old = f.add("old", answer)
 	next = f.start("new", answer)
@@ -574,7 +576,8 @@ func TestStudyConversationsStayInTheirGroup(t *testing.T) {
 	checkConversationsStay(t, 100, 15, 45)
 }
 
-// checkConversationsStay wants between least and most of the conversations in a group with a share of 30 %.
+// checkConversationsStay checks that a group with a 30 % share gets between least and most of the
+// conversations.
 func checkConversationsStay(t *testing.T, conversations, least, most int) {
 	system := long(-1, 2000)
 	for name, turn := range map[string]func(f *rig, i, turn int) reply{
@@ -633,7 +636,7 @@ func TestChangedShareMovesConversationsInSpiteOfTheirCache(t *testing.T) {
 	})
 }
 
-func TestOtherSideServesWhereOneCannot(t *testing.T) {
+func TestCanaryAndBaselineCoverForEachOther(t *testing.T) {
 	const always = 99.9999
 	for name, c := range map[string]struct {
 		percent float64
@@ -662,7 +665,7 @@ func TestOtherSideServesWhereOneCannot(t *testing.T) {
 	}
 }
 
-func TestRequestWaitsForASlotOfItsOwnSide(t *testing.T) {
+func TestRequestWaitsForASlotInItsOwnCanaryGroup(t *testing.T) {
 	for percent, want := range map[float64][2]int64{0: {4, 0}, 0.0001: {4, 0}, 50: {4, 4}, 99.9999: {0, 4}, 100: {0, 4}} {
 		inVirtualFleet(t, fmt.Sprint(percent), func(f *rig) {
 			old, next := f.addTrial(delayed(2*time.Second, chatAnswer))
@@ -694,7 +697,7 @@ func TestWaitersFollowAChangedShare(t *testing.T) {
 	}, withQueue(2), withShare(100))
 }
 
-func TestWaitersKeepOffATrialThatBeginsAtZero(t *testing.T) {
+func TestQueuedRequestsAvoidACanaryThatStartsAtZeroPercent(t *testing.T) {
 	inVirtualFleet(t, "they have arrived without any share", func(f *rig) {
 		f.add("old", delayed(5*time.Second, chatAnswer))
 		pending := f.beginMany(6, "m")
@@ -710,7 +713,7 @@ func TestWaitersKeepOffATrialThatBeginsAtZero(t *testing.T) {
 	}, withQueue(2))
 }
 
-func TestLastResortsKeepTheirSides(t *testing.T) {
+func TestLastResortsRespectCanaryGroups(t *testing.T) {
 	inVirtualFleet(t, "no engine passes its health check", func(f *rig) {
 		old, next := f.addTrial(delayed(2*time.Second, chatAnswer))
 		old.route("/health", aborts)
@@ -727,7 +730,7 @@ func TestLastResortsKeepTheirSides(t *testing.T) {
 	}, withQueue(2), withShare(99.9999))
 }
 
-func TestLongAnswersMoveNoRequestToTheOtherSide(t *testing.T) {
+func TestLongResponsesMoveNoRequestBetweenCanaryAndBaseline(t *testing.T) {
 	inVirtualFleet(t, "its only engine is silent", func(f *rig) {
 		old, next := f.addTrial(delayed(30*time.Second, chatAnswer))
 		pending := f.beginMany(2, "m")
@@ -743,7 +746,7 @@ func TestLongAnswersMoveNoRequestToTheOtherSide(t *testing.T) {
 	}, withQueue(2), withShare(99.9999))
 }
 
-func TestReserveHoldsOnEachSide(t *testing.T) {
+func TestReserveAppliesToBothCanaryAndBaseline(t *testing.T) {
 	tenants := withRoster(tenant.Tenant{Name: "team", ReservedPercent: 25}, tenant.Tenant{Name: "job"})
 	const job, team = ": job holds 3 of 4, reserved 0, waiting 5, due 3", ": team holds 1 of 4, reserved 1, waiting 0, due 1"
 	const idle = ": team holds 0 of 4, reserved 1, waiting 0, due 0"
@@ -762,7 +765,7 @@ func TestReserveHoldsOnEachSide(t *testing.T) {
 	}
 }
 
-func TestSessionWaitsForTheRoomOfItsOwnGroup(t *testing.T) {
+func TestSessionWaitsForCapacityInItsOwnGroup(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inFullCache(t, "beside an idle trial", 1<<20, func(c *fullCache) {
 		c.start("new", chatAnswer)
@@ -786,7 +789,7 @@ func TestSessionWaitsForTheRoomOfItsOwnGroup(t *testing.T) {
 	})
 }
 
-// addSlowly adds an engine that takes that long to list its model.
+// addSlowly adds an engine that takes d to list its model.
 func (f *rig) addSlowly(id, model string, d time.Duration) {
 	f.start(id, chatAnswer).route("/v1/models", delayed(d, answersJSON(`{"data":[{"id":"`+model+`"}]}`)))
 	f.register(backend.Config{ID: id})

@@ -16,7 +16,7 @@ import (
 	"kvca/router/fleet"
 )
 
-// newFallbackRig has the model m on e0 and n on "spare", which stands in for it.
+// newFallbackRig serves the model m on e0, and its fallback model n on "spare".
 func newFallbackRig(t *testing.T) (*rig, *atomic.Pointer[string]) {
 	g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) {
 		c.Aliases = map[string]string{"gpt": "m"}
@@ -41,7 +41,7 @@ func newFallbackRig(t *testing.T) (*rig, *atomic.Pointer[string]) {
 	return g, body
 }
 
-func TestAnotherModelStandsInWhereNoBackendCan(t *testing.T) {
+func TestFallbackModelServesIfNoBackendCan(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g, body := newFallbackRig(t)
 		if resp := g.post("/v1/chat/completions", chat("hi")); read(t, resp) != saying("e0") || resp.Header.Get("X-KVCA-Model") != "" {
@@ -49,7 +49,7 @@ func TestAnotherModelStandsInWhereNoBackendCan(t *testing.T) {
 		}
 		g.engines[0].CloseClientConnections()
 		g.engines[0].Close()
-		// The first request meets the loss, those that follow know of it.
+		// The first request discovers that e0 is down, and later requests already know it.
 		for i := range 3 {
 			for _, name := range []string{"m", "gpt"} {
 				resp := g.post("/v1/chat/completions", strings.Replace(chat("hi"), `"model":"m"`, `"model" : "`+name+`"`, 1))
@@ -70,7 +70,7 @@ func TestAnotherModelStandsInWhereNoBackendCan(t *testing.T) {
 	})
 }
 
-func TestABusyModelIsStoodInFor(t *testing.T) {
+func TestBusyModelFallsBack(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g, _ := newFallbackRig(t)
 		g.engines[0].answer(status(429))
@@ -85,7 +85,7 @@ func TestABusyModelIsStoodInFor(t *testing.T) {
 	})
 }
 
-func TestAModelThatWasTakenAwayIsStoodInFor(t *testing.T) {
+func TestRemovedModelFallsBack(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g, _ := newFallbackRig(t)
 		resp := g.post("/v1/completions", `{"model":"gone","prompt":"x"}`)
@@ -98,8 +98,8 @@ func TestAModelThatWasTakenAwayIsStoodInFor(t *testing.T) {
 	})
 }
 
-// Another model has not what this one's backend keeps.
-func TestFollowUpsOfAResponseAreNotStoodInFor(t *testing.T) {
+// The fallback model's backend does not have the stored response.
+func TestFollowUpsOfAStoredResponseDoNotFallBack(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g, _ := newFallbackRig(t)
 		g.expect(200, "/v1/responses", `{"model":"m","input":"hi"}`)
@@ -121,7 +121,7 @@ func TestFollowUpsOfAResponseAreNotStoodInFor(t *testing.T) {
 	})
 }
 
-// keyed is tenants of which there is one, with the key "k".
+// keyed is a single tenant with the key "k".
 type keyed struct{ tenant.Tenant }
 
 func (k *keyed) FindAgain(h http.Header) (*tenant.Tenant, error) {
@@ -130,7 +130,7 @@ func (k *keyed) FindAgain(h http.Header) (*tenant.Tenant, error) {
 
 func (k *keyed) Find(h http.Header) (tenant.Match, error) { return people{"k": &k.Tenant}.Find(h) }
 
-func TestATenantGetsNoModelThatIsNotItsOwn(t *testing.T) {
+func TestTenantGetsNoFallbackModelThatItMayNotUse(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g, _ := newFallbackRig(t)
 		g.proxy.env.Tenants = &keyed{tenant.Tenant{Name: "t", Models: []string{"m"}}} // before the first request
@@ -173,7 +173,7 @@ func TestFallbackAnswersForAPairWithoutItsPrefillEngine(t *testing.T) {
 }
 
 // A node that has started while a tenant's engines are down knows only the models of others.
-func TestATenantWithoutAKnownModelIsNotToldThatEnginesListNone(t *testing.T) {
+func TestTenantWithoutAKnownModelGetsItsOwnErrorMessage(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newRig(t, 1, func(c *rigConfig, _ *router.Config, _ *poolConfig) {
 			c.Tenants = &keyed{tenant.Tenant{Name: "t", Models: []string{"else"}}}
@@ -220,7 +220,7 @@ func TestFallbackThatIsTooShortIsSkipped(t *testing.T) {
 	}, withTwoFallbacks)
 }
 
-func TestRequestGoesOnAfterAFallbacksRefusal(t *testing.T) {
+func TestRequestContinuesAfterAFallbackRejectsIt(t *testing.T) {
 	for _, code := range []int{400, 422, 500} {
 		inVirtualFleet(t, "", func(f *rig) {
 			f.addDown()
@@ -287,7 +287,8 @@ var (
 	twoTenants = with(func(c *rigConfig) { c.Tenants = people{"one": {Name: "one"}, "two": {Name: "two"}} })
 )
 
-// askInTurn sends n different chats, ten a second, from each of the tenants in turn. It counts the 500s.
+// askInTurn sends n different chats, ten a second, rotating through the tenants. It counts the
+// 500s.
 func (f *rig) askInTurn(n int, tenants ...string) (failed int) {
 	for i := range n {
 		if f.ask(chatPath, chat(long(i, 600)), "Authorization", tenants[i%len(tenants)]).status == 500 {
@@ -298,7 +299,7 @@ func (f *rig) askInTurn(n int, tenants ...string) (failed int) {
 	return failed
 }
 
-func TestFailingEnginesGiveWayToTheFallbackAndReturn(t *testing.T) {
+func TestFailingEnginesFallBackAndRecover(t *testing.T) {
 	longtest.SkipIfShort(t)
 	checkFailingEnginesGiveWay(t, [][]string{{"a", "b"}}, [][]string{{"one", "two"}})
 }
@@ -382,7 +383,7 @@ func TestOneClientsFailuresSendOnlyThatClientToTheFallback(t *testing.T) {
 	}
 }
 
-func TestClientThatFailedLastDoesNotTakeEveryTrial(t *testing.T) {
+func TestClientThatFailedLastDoesNotUseUpEveryRecoveryAttempt(t *testing.T) {
 	viaHTTPAndPicker(t, "two clients", func(f *rig) {
 		f.addListing("spare", `{"id":"small"}`, chatAnswer)
 		e := f.add("a", cudaError)

@@ -39,7 +39,7 @@ func (f *rig) open(line, contentType, body string) *request {
 	return x
 }
 
-// admit is open, and also reads the prompt.
+// admit calls open, and also parses the prompt.
 func (f *rig) admit(line, contentType, body string) *request {
 	f.Helper()
 	x := f.open(line, contentType, body)
@@ -48,7 +48,7 @@ func (f *rig) admit(line, contentType, body string) *request {
 	return x
 }
 
-// book books a backend for an admitted request.
+// book reserves a backend for an admitted request.
 func (f *rig) book(x *request) *booking.Reservation {
 	f.Helper()
 	x.model.booker.Open(&x.model.prompt, &x.past)
@@ -59,7 +59,7 @@ func (f *rig) book(x *request) *booking.Reservation {
 
 var withCustomPath = with(func(c *rigConfig) { c.Paths = []string{"/custom"} })
 
-func TestRequestTellsTheRouterItsWork(t *testing.T) {
+func TestRequestReportsItsWorkToTheRouter(t *testing.T) {
 	type work struct {
 		kind              query.Work
 		streamed, partial bool
@@ -129,7 +129,7 @@ func TestMediaCountAsMediaAtEveryEndpoint(t *testing.T) {
 	}, withCustomPath)
 }
 
-func TestOnlyWholeAnswersTellTheRouterTheirLength(t *testing.T) {
+func TestOnlyCompleteResponsesReportTheirLengthToTheRouter(t *testing.T) {
 	const counted = `{"choices":[{"finish_reason":%q}],"usage":{"prompt_tokens":9,"completion_tokens":80}}`
 	inVirtualFleet(t, "", func(f *rig) {
 		f.add("a", chatAnswer)
@@ -163,7 +163,7 @@ func (f *rig) prefillSpeed(id string) fleet.Sourced[int] {
 	return f.router.Capacity(f.facts(id), "m").Prefill
 }
 
-func TestAnswerThatIsNotStreamedAsAskedTeachesNoPrefillSpeed(t *testing.T) {
+func TestPrefillSpeedIsNotLearnedFromAnUnexpectedlyNonStreamingResponse(t *testing.T) {
 	viaHTTPAndPicker(t, "", func(f *rig) {
 		f.add("a", delayed(time.Minute, chatAnswer))
 		f.want(f.ask(chatPath, streamAPIs["chat"].body(long(1, 40_000))), 200)
@@ -173,7 +173,7 @@ func TestAnswerThatIsNotStreamedAsAskedTeachesNoPrefillSpeed(t *testing.T) {
 	}, with(func(c *rigConfig) { c.StreamKeepalive = 0 }))
 }
 
-func TestEnginesOwnTimingsTeachThePrefillSpeed(t *testing.T) {
+func TestPrefillSpeedIsLearnedFromTheEnginesTimings(t *testing.T) {
 	const timings = `{"choices":[],"usage":{"prompt_tokens":10000,"completion_tokens":1},"timings":{"cache_n":0,"prompt_n":10000,"prompt_ms":2000}}`
 	for name, c := range map[string]struct{ path, body, answer string }{
 		"llama.cpp": {chatPath, chat(long(1, 40_000)), timings},
@@ -194,7 +194,7 @@ func TestEnginesOwnTimingsTeachThePrefillSpeed(t *testing.T) {
 
 const roleChunk = `data: {"choices":[{"index":0,"delta":{"role":"assistant","content":""},"finish_reason":null}]}` + "\n\n"
 
-func TestChunkWithOnlyTheRoleIsNoOutput(t *testing.T) {
+func TestChunkWithOnlyTheRoleIsNotOutput(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := streamAPIs["chat"]
 	rest := api.token + "data: [DONE]\n\n"
@@ -212,7 +212,7 @@ func TestChunkWithOnlyTheRoleIsNoOutput(t *testing.T) {
 		if speed := f.prefillSpeed("a").Value; speed < 4500 || speed > 5500 {
 			f.Errorf("learned %d tokens a second, want 5,000", speed)
 		}
-	}, with(func(c *rigConfig) { c.FirstOutputTimeout = time.Second })) // which the role ends: an engine may hide its reasoning
+	}, with(func(c *rigConfig) { c.FirstOutputTimeout = time.Second })) // the role stops this timer, as reasoning may be hidden
 	viaHTTPAndPicker(t, "silence", func(f *rig) {
 		f.add("a", api.sends(roleChunk, staysSilent))
 		f.want(f.ask(chatPath, api.body("hi")), 200, "--stream-idle")
@@ -271,7 +271,7 @@ func TestRetriesReachTheLastBackend(t *testing.T) {
 	})
 }
 
-func TestAnswersTeach(t *testing.T) {
+func TestGatewayLearnsFromResponses(t *testing.T) {
 	inVirtualFleet(t, "the prompt at the headers, and the tokens' length at the end", func(f *rig) {
 		f.add("a", func(w http.ResponseWriter, r *http.Request) {
 			io.Copy(io.Discard, r.Body)
@@ -354,7 +354,8 @@ func TestAWaiterUsesAPrefillEngineThatCameMeanwhile(t *testing.T) {
 	}, withQueue(1), alwaysSplit)
 }
 
-// tokenAPI has the events of one API's stream. text and call have a verb for their text, and ending one for the count of tokens.
+// tokenAPI has the events of one API's stream, as format strings. text and call take a text, and
+// ending takes the number of tokens.
 type tokenAPI struct {
 	streamAPI
 	text, call string
@@ -398,7 +399,8 @@ func tokenAPIs() map[string]tokenAPI {
 	}
 }
 
-// tokenScript is an answer of hidden tokens, events of text, a tool call of held tokens, and the same text again. Each token is the word.
+// tokenScript describes a response: hidden tokens, text events, a tool call whose tokens the engine
+// holds back, and the same text again. Each token is word.
 type tokenScript struct {
 	hidden, events, perEvent, held int
 	word                           string
@@ -406,7 +408,8 @@ type tokenScript struct {
 
 const scriptedStep = 20 * time.Millisecond
 
-// play answers after a prefill of that length. It calls beforeEnd when all text has been sent.
+// play sends the response after the given prefill time. It calls beforeEnd when all text has been
+// sent.
 func (s tokenScript) play(api tokenAPI, prefill time.Duration, beforeEnd func()) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		send := func(format string, events, tokens int) {
@@ -437,10 +440,10 @@ func (d *diagnosed) wantScriptedStep(where string, ms *float64) {
 	}
 }
 
-func TestTimePerTokenIsTheEnginesWhateverEventsCarry(t *testing.T) {
+func TestTimePerTokenDoesNotDependOnHowEventsGroupTokens(t *testing.T) {
 	for kind, c := range map[string]struct {
 		tokenScript
-		needsCount bool // the text alone misleads
+		needsCount bool // the text alone gives a wrong token count
 	}{
 		"plain":                  {tokenScript{events: 50, perEvent: 1, word: " the"}, false},
 		"20 in an event":         {tokenScript{events: 2, perEvent: 20, word: " the"}, false},
@@ -467,7 +470,7 @@ func TestTimePerTokenIsTheEnginesWhateverEventsCarry(t *testing.T) {
 	}
 }
 
-func TestRoleOfVLLMTellsHiddenReasoningFromPrefill(t *testing.T) {
+func TestVLLMsRoleChunkSeparatesHiddenReasoningFromPrefill(t *testing.T) {
 	for name, script := range map[string]tokenScript{
 		"long words behind reasoning": {hidden: 200, events: 50, perEvent: 1, word: " because"},
 		"drafts of digits":            {events: 50, perEvent: 3, word: "1"},
@@ -494,11 +497,11 @@ func TestAnswerInOnePieceHasNoTimePerToken(t *testing.T) {
 	}
 }
 
-func TestSilentStreamBesideOneThatFlowsIsNoHang(t *testing.T) {
+func TestSilentStreamIsNotAHangWhileAnotherStreamFlows(t *testing.T) {
 	for engine, kind := range testableEngines {
 		inVirtualFleet(t, engine, func(f *rig) {
 			api, s := tokenAPIs()["chat"], f.addScheduler(kind)
-			s.stopped.Store(true) // neither its counters nor a test request speak for it
+			s.stopped.Store(true) // neither its counters nor a test request show progress
 			s.answer(tokenScript{events: 1, perEvent: 1, held: 9000, word: "code"}.play(api, 0, func() {}))
 			silent := f.begin(api.path, api.body("write a file"))
 			s.answer(tokenScript{events: 100, perEvent: 50, word: " the"}.play(api, 0, func() {}))

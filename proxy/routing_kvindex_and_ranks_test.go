@@ -37,7 +37,7 @@ import (
 	"kvca/state/kvindex"
 )
 
-// indexRig is a rig whose engines tell what they hold, through the test's hands.
+// indexRig is a rig with a KV index, into which the test writes the engines' KV events directly.
 type indexRig struct {
 	*rig
 	index   *kvindex.Index
@@ -75,8 +75,8 @@ func newIndexRig(t *testing.T, engines int, edit func(*kvlookup.Config), options
 	return g
 }
 
-// renders is an engine whose prompts all have the tokens 0, 1, 2 and so on, as many
-// as length says, and that reports so many of them as cached.
+// renders is an engine that tokenizes every prompt as 0, 1, ..., length-1, and reports the given
+// number of cached tokens.
 func (g *indexRig) renders(t *testing.T, length, cached int) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if !strings.HasSuffix(r.URL.Path, "/render") {
@@ -97,7 +97,7 @@ func (g *indexRig) renders(t *testing.T, length, cached int) http.HandlerFunc {
 	}
 }
 
-// stores lets an engine tell that it holds the first blocks of the prompt.
+// stores records in the index that an engine holds the first blocks of the prompt.
 func (g *indexRig) stores(id string, blocks int) {
 	g.Helper()
 	e := kvindex.Stored{BlockSize: 16}
@@ -114,7 +114,7 @@ func (g *indexRig) stores(id string, blocks int) {
 
 const aboutCaches = `{"model":"m","messages":[{"role":"user","content":"What is a prefix cache, and why does it make the time to the first token shorter?"}]}`
 
-func TestARequestGoesToWhomTheIndexSays(t *testing.T) {
+func TestRequestGoesToTheBackendThatTheIndexPredicts(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newIndexRig(t, 3, nil)
 		g.stores("e1", 4)
@@ -129,7 +129,7 @@ func TestARequestGoesToWhomTheIndexSays(t *testing.T) {
 	})
 }
 
-func TestWithoutASourceTheMapDecidesAndItIsSaid(t *testing.T) {
+func TestWithoutKVEventsTheBlockMapDecidesAndThatIsReported(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newIndexRig(t, 2, nil)
 		for _, s := range g.sources {
@@ -145,8 +145,8 @@ func TestWithoutASourceTheMapDecidesAndItIsSaid(t *testing.T) {
 	})
 }
 
-// When whoever told of a model goes, nobody is to believe that nothing has changed.
-func TestTheLossOfAnIndexIsSaid(t *testing.T) {
+// When a model's last event publisher goes away, the response headers and the status must show it.
+func TestLossOfAnIndexIsReported(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		clock := time.Duration(0)
 		g := newIndexRig(t, 2, func(c *kvlookup.Config) { c.Now = func() time.Duration { return clock } })
@@ -171,7 +171,7 @@ func TestTheLossOfAnIndexIsSaid(t *testing.T) {
 	})
 }
 
-func TestEngineThatCantTokenizeIsAFallback(t *testing.T) {
+func TestEngineThatCannotTokenizeCausesAnIndexFallback(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newIndexRig(t, 2, nil)
 		for _, e := range g.engines {
@@ -190,7 +190,7 @@ func TestEngineThatCantTokenizeIsAFallback(t *testing.T) {
 	})
 }
 
-func TestAPrivateCacheKeyIsNoBusinessOfTheIndex(t *testing.T) {
+func TestPrivateCacheKeyBypassesTheIndex(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newIndexRig(t, 2, nil)
 		g.stores("e0", 4)
@@ -201,7 +201,7 @@ func TestAPrivateCacheKeyIsNoBusinessOfTheIndex(t *testing.T) {
 	})
 }
 
-// The salt is part of a block's name: another tenant's blocks are no hit.
+// The salt is part of a block's hash, so another tenant's blocks do not match.
 func TestASaltedRequestMatchesItsOwnBlocksOnly(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newIndexRig(t, 1, nil)
@@ -238,8 +238,9 @@ func TestEvictedBlocksAreForgotten(t *testing.T) {
 	})
 }
 
-// SGLang's events name no cache groups, so the index is an upper bound for a model with checkpoints.
-func TestShortHitsWithUntoldCheckpointsLeaveTheIndexAlone(t *testing.T) {
+// SGLang's events specify no cache groups, so the index is only an upper bound for a model with
+// state checkpoints.
+func TestShortHitsWithUnreportedCheckpointsDoNotDisableTheIndex(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newIndexRig(t, 1, nil)
 		g.stores("e0", 5)
@@ -254,15 +255,15 @@ func TestShortHitsWithUntoldCheckpointsLeaveTheIndexAlone(t *testing.T) {
 	})
 }
 
-func TestAnIndexThatIsWrongAllTheTimeIsLeftAlone(t *testing.T) {
+func TestIndexThatIsAlwaysWrongIsDisabled(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		const answersUntilBan = 24
 		clock := time.Duration(0)
 		g := newIndexRig(t, 1, func(c *kvlookup.Config) {
 			c.Now = func() time.Duration { return clock }
-			c.Logger = slog.New(slog.DiscardHandler) // it warns, as it should
+			c.Logger = slog.New(slog.DiscardHandler) // a warning is expected
 		})
-		g.engines[0].answer(g.renders(t, 100, 80)) // and the index knows of none
+		g.engines[0].answer(g.renders(t, 100, 80)) // the index knows none of the 80 cached tokens
 		for range answersUntilBan {
 			if why := g.post("/v1/chat/completions", aboutCaches).Header.Get("X-KVCA-Fallback"); why != "" {
 				t.Fatalf("fallback %q before %d answers", why, answersUntilBan)
@@ -278,7 +279,7 @@ func TestAnIndexThatIsWrongAllTheTimeIsLeftAlone(t *testing.T) {
 	})
 }
 
-func TestOtherLengthsThanLookedUpAreWrongToo(t *testing.T) {
+func TestPromptLengthMismatchIsCounted(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newIndexRig(t, 1, nil)
 		render := g.renders(t, 100, 0)
@@ -296,7 +297,7 @@ func TestOtherLengthsThanLookedUpAreWrongToo(t *testing.T) {
 	})
 }
 
-func TestOfSeveralPromptsNothingIsJudged(t *testing.T) {
+func TestPredictionsAreNotCheckedForSeveralPrompts(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newIndexRig(t, 1, nil)
 		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
@@ -322,8 +323,9 @@ func TestOfSeveralPromptsNothingIsJudged(t *testing.T) {
 	})
 }
 
-// SGLang caches a prompt before it makes several choices, and has no renderer to tell of several prompts.
-func TestSeveralAnswersOfSGLangAreNotJudged(t *testing.T) {
+// SGLang caches a prompt before it generates several choices. It also has no render endpoint that
+// would reveal a request with several prompts.
+func TestPredictionsAreNotCheckedForSeveralSGLangChoices(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newIndexRig(t, 1, nil)
 		for body, reported := range map[string]int{`{"model":"m","prompt":"text","n":4}`: 100, `{"model":"m","prompt":["text","more"]}`: 200} {
@@ -349,7 +351,7 @@ func TestSeveralAnswersOfSGLangAreNotJudged(t *testing.T) {
 	})
 }
 
-func TestLoadDecidesWhereNothingIsToBeBelieved(t *testing.T) {
+func TestLoadOnlyModelIgnoresTheBlockMapWithoutKVEvents(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newIndexRig(t, 2, func(c *kvlookup.Config) { c.LoadOnly = map[string]bool{"m": true} })
 		g.post("/v1/chat/completions", aboutCaches)
@@ -413,8 +415,7 @@ func TestTheIndexIsListedPageByPage(t *testing.T) {
 	})
 }
 
-// post sends a request and reads the answer to its end, so that what it teaches has
-// been learned.
+// post sends a request and reads the whole response, so that the gateway has learned from it.
 func (g *indexRig) post(path, body string) *http.Response {
 	g.Helper()
 	resp := g.rig.post(path, body)
@@ -454,7 +455,7 @@ func (g *rig) metric(series string) (value float64) {
 	return 0
 }
 
-// askedModels is a KV index that only notes the models which it is asked about.
+// askedModels is a KV index that only records the models of its lookups.
 type askedModels []string
 
 func (a *askedModels) Lookup(_ context.Context, p kvlookup.Prompt, _ *query.Request) *kvlookup.Query {
@@ -475,14 +476,14 @@ func TestIndexIsAskedOnceForEachModelOfARequest(t *testing.T) {
 	}, withFallback, with(func(c *rigConfig) { c.KVIndex = asked }))
 }
 
-// shortTokenizer finds one token for every prompt.
+// shortTokenizer returns one token for every prompt.
 type shortTokenizer struct{}
 
 func (shortTokenizer) Tokens(cbr.Endpoint, bodyfilter.Text, string) ([]uint32, error) {
 	return []uint32{7}, nil
 }
 
-func TestLocalTokenizerThatMiscountsStepsAsideAndTheIndexStays(t *testing.T) {
+func TestLocalTokenizerThatMiscountsIsDisabledAndTheIndexStays(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		prompts := tokens.New(tokens.Config{Budget: time.Minute, Preference: tokens.PreferLocal, Local: func(string) tokens.Local { return shortTokenizer{} }})
 		t.Cleanup(prompts.Close)
@@ -596,13 +597,13 @@ func TestARequestGoesToTheRankThatHoldsItsPrefix(t *testing.T) {
 		for i := range 5 {
 			g.cached("/v1/chat/completions", chat(long(i, 2000)))
 		}
-		for i := range 30 { // more on each rank than reservations that leak would allow
+		for i := range 30 { // enough requests per rank to expose leaked reservations
 			g.wantHit("/v1/chat/completions", chat(long(i%2, 2000), "ok", long(i, 100)))
 		}
 	}
 }
 
-func TestAMissOnAnotherRankIsNoWrongPrediction(t *testing.T) {
+func TestMissOnAnotherRankIsNotAWrongPrediction(t *testing.T) {
 	g := newSimulated(t, engine.ServerConfig{Ranks: 2})
 	body := chat(long(1, 2000))
 	g.cached("/v1/chat/completions", body, "X-data-parallel-rank", "0")
@@ -652,7 +653,7 @@ func TestTheKVIndexAnswersForAgentAPIs(t *testing.T) {
 	}
 }
 
-func TestAPrefixInTheCPUTierIsPredicted(t *testing.T) {
+func TestPrefixOffloadedToCPUIsPredicted(t *testing.T) {
 	small := engine.Profile8B
 	small.KVTokens = 1024
 	g := newSimulated(t, engine.ServerConfig{Profile: small, OffloadBlocks: 1000})
@@ -662,7 +663,7 @@ func TestAPrefixInTheCPUTierIsPredicted(t *testing.T) {
 	g.wantHit("/v1/chat/completions", chat(long(0, 2000)))
 }
 
-func TestBackendStatusHasTheSizeOfTheCPUTier(t *testing.T) {
+func TestBackendStatusHasTheSizeOfTheOffloadedCache(t *testing.T) {
 	small := engine.Profile8B
 	small.KVTokens = 100 * small.BlockTokens
 	g := newSimulated(t, engine.ServerConfig{Profile: small, CPUTier: 3})
@@ -693,8 +694,8 @@ func TestBlocksOfASourceThatIsDownAreNotListed(t *testing.T) {
 	})
 }
 
-// A hybrid model announces small blocks and hits in large steps.
-func TestHitsThatTheEngineRoundsDownAreNoEviction(t *testing.T) {
+// A hybrid model publishes small blocks, but rounds its cache hits down to a larger alignment.
+func TestHitsThatTheEngineRoundsDownAreNotEvictions(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		g := newIndexRig(t, 0, nil)
 		e := &testEngine{model: "m"}
@@ -727,11 +728,11 @@ func TestHitsThatTheEngineRoundsDownAreNoEviction(t *testing.T) {
 	})
 }
 
-// rankRig is a gateway without KV events before one engine with four ranks. As SGLang it has metrics for
-// only two of them.
+// rankRig is a gateway without KV events in front of one engine with four data-parallel ranks. When
+// the engine acts as SGLang, it has metrics for only two of them.
 type rankRig struct {
 	*rig
-	header, member atomic.Value // the ranks that the last request named, as strings
+	header, member atomic.Value // the last request's rank in its header and body, as strings
 	responses      atomic.Int64
 }
 
@@ -911,7 +912,7 @@ func TestRefusedRankIsDropped(t *testing.T) {
 				s := f.addShrinking("0.35.0", refuse)
 				s.ranks.Store(int64(left))
 				failed := f.flood(20, time.Second, "fine", func(i int) <-chan reply { return f.begin(chatPath, api.body(long(i, 4000))) })
-				retries := int(f.retries()) // none through the picker
+				retries := int(f.retries()) // always 0 through the picker
 				if failed+retries != 1 || retries == 0 && !f.isPicker() || s.refusals.Load() != 1 || f.pool.Get("a").Facts().Ranks() != left {
 					f.Errorf("%d requests failed after %d refusals, and the log is\n%s", failed, s.refusals.Load(), f.log)
 				}
@@ -944,7 +945,7 @@ func TestPickersClientMayRetryARefusedRank(t *testing.T) {
 	})
 }
 
-func TestQuotedRefusalDropsNoRank(t *testing.T) {
+func TestRankErrorQuotedFromTheRequestDropsNoRank(t *testing.T) {
 	inVirtualFleet(t, "an error repeats the request", func(f *rig) {
 		s := f.addShrinking("0.35.0", func(text string) http.HandlerFunc { return badRequest(`invalid input: {"message":"` + text + `"}`) })
 		s.ranks.Store(0)

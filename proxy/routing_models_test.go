@@ -31,7 +31,7 @@ func echoBody(w http.ResponseWriter, r *http.Request) {
 	answersJSON(asAnswer(string(body)))(w, r)
 }
 
-func TestEachSpellingOfAModelHasItsRightsAndLimits(t *testing.T) {
+func TestEachSpellingOfAModelHasTheSamePermissionsAndLimits(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for model, names := range map[string][]string{
 		"tiny:latest": {"tiny", "TINY:Latest", "library/tiny", "registry.ollama.ai/library/tiny:latest", "tiny:latest"},
@@ -128,7 +128,7 @@ func TestRolloutsKeepTheirEngine(t *testing.T) {
 	}
 }
 
-func TestMergedTagsKeepWhatTheGatewayDoesNotKnow(t *testing.T) {
+func TestMergedOllamaTagsKeepUnknownFields(t *testing.T) {
 	inVirtualFleet(t, "an old and a new Ollama, and vLLM", func(f *rig) {
 		f.addListing("a", ollamaCards, echoBody).route("/api/tags", answersJSON(`{"models":[{"name":"tiny:latest","details":{"format":"gguf"}}]}`))
 		f.addListing("b", ollamaCards, echoBody).route("/api/tags", answersJSON(`{"models":[{"name":"tiny:latest","capabilities":["tools"],"later":1,
@@ -175,7 +175,8 @@ func TestOllamasCommandsWorkThroughAFleet(t *testing.T) {
 	}))
 }
 
-// addResolving adds an engine of the model m that can load team-a and team-b, and lists these cards too.
+// addResolving adds an engine of the model m that can load team-a and team-b, and lists these cards
+// too.
 func (f *rig) addResolving(id, cards string) *virtualEngine {
 	e := f.start(id, func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
@@ -242,19 +243,20 @@ func TestAnAdapterThatOneEngineListsIsServedByAllWithItsPrefix(t *testing.T) {
 	})
 }
 
-// modelHost is a server that has the models a, b and c, and loads them on demand: llama-swap, or llama.cpp in router mode.
+// modelHost is a server that has the models a, b and c, and loads them on demand: llama-swap, or
+// llama.cpp in router mode.
 type modelHost struct {
 	*virtualEngine
 	owner string
-	room  int // for models
+	room  int // how many models it can keep loaded
 
 	mu       sync.Mutex
 	loaded   []string // the oldest first
 	stuck    string   // a model that is listed as loading
 	loads    int
 	running  int                         // the requests that each loaded model reports
-	work     map[string]int              // by model, since it was loaded
-	failures map[string]http.HandlerFunc // in place of a model's load or answer
+	work     map[string]int              // prompt tokens per model since it was loaded
+	failures map[string]http.HandlerFunc // replace a model's load or response
 }
 
 func (f *rig) addModelHost(id, owner string, room int, loaded ...string) *modelHost {
@@ -319,7 +321,8 @@ func (h *modelHost) generate(w http.ResponseWriter, r *http.Request) {
 	answer(w, r)
 }
 
-// forModel answers a GET of the router mode that is meant for one model's server, as build 9222 does.
+// forModel answers a GET that llama.cpp's router mode passes to one model's server, as build 9222
+// does.
 func (h *modelHost) forModel(w http.ResponseWriter, r *http.Request, page func(model string) string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -400,7 +403,7 @@ func TestStray502IsRetriedWhereTheModelIsLoaded(t *testing.T) {
 var failsToLoad = delayed(time.Second, answers(500, "application/json",
 	`{"src":"llama-swap","error":{"message":"unspecific error: upstream command exited prematurely","type":"server_error","code":"internal_error"}}`))
 
-func TestModelThatLoadsNowhereOpensNoBreakerAndIsNoCrash(t *testing.T) {
+func TestModelThatLoadsNowhereOpensNoBreakerAndIsNotACrash(t *testing.T) {
 	inDiagnosedFleet(t, "two hosts", func(d *diagnosed) {
 		hosts := []*modelHost{d.addModelHost("first", "llama-swap", 1, "a"), d.addModelHost("second", "llama-swap", 1, "b")}
 		for _, h := range hosts {
@@ -552,7 +555,8 @@ func TestRouterModesMetricsAreTheSumOfItsLoadedModels(t *testing.T) {
 }
 
 func TestQueueOfOneModelInRouterModeKeepsNoOtherModelWaiting(t *testing.T) {
-	for other, wantPeak := range map[string]int{"b": 2, "c": 4} { // a model that is not loaded has the default slots at first
+	// A model that is not loaded starts with the default number of slots.
+	for other, wantPeak := range map[string]int{"b": 2, "c": 4} {
 		inVirtualFleet(t, other, func(f *rig) {
 			var inEngine peakCounter
 			h := f.addModelHost("host", "llamacpp", 2, "a", "b")

@@ -32,21 +32,23 @@ var (
 	trialRate    = flag.Float64("trial-rate", 60, "requests a second in TestStudyTrialGivesATrueVerdict")
 )
 
-// version is how a trial's engines differ from the others.
+// version describes how the canary engines differ from the others.
 type version struct {
-	slower     float64 // for each token
+	slower     float64 // relative increase of the time per token
 	shorter    float64
-	failsEvery uint64 // one of that many streams ends with an error event
+	failsEvery uint64 // one in this many streams ends with an error event
 }
 
-// busyProfile is an engine on which load tells: ten requests make each token take half as long again.
+// busyProfile is an engine that is sensitive to load: ten requests raise the time per token by 50
+// %.
 var busyProfile = func() engine.Profile {
 	p := engine.Profile8B
 	p.DecodeStep, p.PerSeq = 20*time.Millisecond, time.Millisecond
 	return p
 }()
 
-// addVersion adds two engines. They count requests together, so that routing does not decide which ones fail.
+// addVersion adds two engines. They count requests together, so that routing does not decide which
+// ones fail.
 func (d *diagnosed) addVersion(name, group string, v version) {
 	p := busyProfile
 	p.DecodeStep += time.Duration(v.slower * float64(p.DecodeStep))
@@ -79,7 +81,8 @@ func (d *diagnosed) addVersion(name, group string, v version) {
 	}
 }
 
-// askAtRandom sends questions at random times, with answers of 8 tokens and more, until the trial has given that many answers.
+// askAtRandom sends requests at random times, with responses of 8 tokens or more, until the canary
+// has served the given number of them.
 func (d *diagnosed) askAtRandom(seed uint64, answers int) {
 	dice := rand.New(rand.NewPCG(seed, 0))
 	var tried atomic.Int64
@@ -97,7 +100,7 @@ func (d *diagnosed) askAtRandom(seed uint64, answers int) {
 	}
 }
 
-func TestTrialFindsAVersionThatOftenFails(t *testing.T) {
+func TestCanaryDetectsAVersionThatOftenFails(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inDiagnosedFleet(t, "failing", func(d *diagnosed) {
 		d.addVersion("old", "", version{})
@@ -142,8 +145,9 @@ func TestStudyTrialGivesATrueVerdict(t *testing.T) {
 	}
 }
 
-// One client has answers of one token, and each of its turns has another hash. All others have answers of 20 tokens.
-func TestOneLongConversationDoesNotDecideATrial(t *testing.T) {
+// One client gets responses of one token, and each of its turns has a different hash. All other
+// clients get responses of 20 tokens.
+func TestOneLongConversationDoesNotDecideACanary(t *testing.T) {
 	var answered atomic.Int64
 	answer := func(w http.ResponseWriter, r *http.Request) {
 		tokens := 1
@@ -194,7 +198,7 @@ func TestComparisonCoversTheTimeSinceTheShareWasSet(t *testing.T) {
 		}
 		ask(20)
 		time.Sleep(10 * time.Minute)
-		d.setShare(50) // as any reload does
+		d.setShare(50) // an unchanged share, as after any reload
 		if got := ask(10); got != 30 {
 			d.Errorf("%d answers in ten minutes, want 30", got)
 		}
@@ -208,7 +212,7 @@ func TestComparisonCoversTheTimeSinceTheShareWasSet(t *testing.T) {
 	}, withShare(50))
 }
 
-func TestTrialThatMissesItsShareIsFound(t *testing.T) {
+func TestCanaryThatMissesItsShareIsReported(t *testing.T) {
 	inDiagnosedFleet(t, "one prompt again and again", func(d *diagnosed) {
 		d.addTrial(chatAnswer)
 		for range trial.MinAttempts {

@@ -43,7 +43,7 @@ type talk struct {
 	stamp func(turn int) string
 }
 
-// hold keeps the conversations going until the test ends.
+// hold runs the conversations until the test ends.
 func (d *diagnosed) hold(t talk) {
 	for i := range t.sessions {
 		d.clients.Go(func() {
@@ -102,7 +102,7 @@ func TestASlowEngineIsFound(t *testing.T) {
 	}
 }
 
-// reporting answers with that share of cached tokens.
+// reporting returns a handler that reports the given fraction of the prompt as cached.
 func reporting(share float64) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		bytes, _ := io.Copy(io.Discard, r.Body)
@@ -159,7 +159,7 @@ func TestTheEndOfAFindingIsLogged(t *testing.T) {
 	})
 }
 
-func TestAChangingLineIsFound(t *testing.T) {
+func TestChangingSystemPromptLineIsFound(t *testing.T) {
 	inDiagnosedFleet(t, "a time stamp", func(d *diagnosed) {
 		d.addHealthy("a", "b")
 		d.hold(talk{sessions: 2, turns: 6, document: 4000, stamp: func(turn int) string { return fmt.Sprintf("It is 10:0%d. ", turn) }})
@@ -347,7 +347,7 @@ func TestStreamsThatCrawlAreFoundBeforeAnyHasEnded(t *testing.T) {
 	})
 }
 
-func TestStaleMetricsAreFoundInPlaceOfASlowEngine(t *testing.T) {
+func TestStaleMetricsAreReportedInsteadOfASlowEngine(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, says := range map[string]string{"hung": "time out or fail", "failing": "time out or fail", "frozen": "do not change"} {
 		inDiagnosedFleet(t, name, func(d *diagnosed) {
@@ -386,7 +386,7 @@ func TestStaleMetricsAreFoundInPlaceOfASlowEngine(t *testing.T) {
 	}
 }
 
-func TestMissesThatATemplateCausesAreNamed(t *testing.T) {
+func TestMissesCausedByAChatTemplateAreReported(t *testing.T) {
 	for role, cure := range map[string]string{"system": "mid_conv_system", "developer": "mid_conv_system", "user": "preserve_thinking"} {
 		inDiagnosedFleet(t, role, func(d *diagnosed) {
 			d.add("a", delayed(time.Second, reporting(0.1)))
@@ -400,10 +400,10 @@ func TestMissesThatATemplateCausesAreNamed(t *testing.T) {
 	}
 }
 
-// keepAsking sends eight different chats a second until the test ends, whatever becomes of them.
+// keepAsking sends eight different chats a second until the test ends, and ignores the responses.
 func (d *diagnosed) keepAsking() { d.keepAskingWith("") }
 
-// keepAskingWith begins each body with further fields.
+// keepAskingWith is keepAsking with extra fields at the start of each body.
 func (d *diagnosed) keepAskingWith(fields string) {
 	d.clients.Go(func() {
 		for i := 0; d.ctx.Err() == nil; i++ {
@@ -413,7 +413,7 @@ func (d *diagnosed) keepAskingWith(fields string) {
 	})
 }
 
-// everyThird answers each third request in one way, and the others in another.
+// everyThird serves every third request with third, and the rest with others.
 func everyThird(third, others http.HandlerFunc) http.HandlerFunc {
 	var requests atomic.Int64
 	return func(w http.ResponseWriter, r *http.Request) {
@@ -425,7 +425,7 @@ func everyThird(third, others http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-func TestAFailingEngineIsFoundAgainstItsLike(t *testing.T) {
+func TestFailingEngineIsFoundByComparisonWithOthersOfItsModel(t *testing.T) {
 	longtest.SkipIfShort(t)
 	chat := streamAPIs["chat"]
 	whole := chat.sends(chat.whole(), nil)
@@ -485,7 +485,7 @@ func TestEngineThatRepeatsOneTokenIsFound(t *testing.T) {
 	}
 }
 
-func TestOneCrashIsNoFinding(t *testing.T) {
+func TestOneCrashIsNotAFinding(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inDiagnosedFleet(t, "it cuts many streams", func(d *diagnosed) {
 		chat := streamAPIs["chat"]
@@ -500,7 +500,7 @@ func TestOneCrashIsNoFinding(t *testing.T) {
 	}, roundRobin)
 }
 
-// addStartedAt adds an engine whose metrics have that start time, in seconds.
+// addStartedAt adds an engine whose metrics report start() as the process start time, in seconds.
 func (d *diagnosed) addStartedAt(id string, start func() int64) {
 	d.start(id, chatAnswer).route("/metrics", func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, "vllm:num_requests_running 1\nprocess_start_time_seconds %d\n", start())
@@ -531,11 +531,12 @@ func TestRepeatedRestartsAreFound(t *testing.T) {
 	})
 }
 
-func TestABalancerIsFound(t *testing.T) {
+func TestBackendThatIsALoadBalancerIsFound(t *testing.T) {
 	longtest.SkipIfShort(t)
 	unstreamed := talk{sessions: 12, turns: 6, document: 4000, unstreamed: true}
 	inDiagnosedFleet(t, "by its hits", func(d *diagnosed) {
-		// Answers take time, so that both are needed. An idle fleet may avoid the backend that misses, and learn no more of it.
+		// Responses take time, so that both backends are needed. An idle fleet could avoid the
+		// backend that misses, and would then get no more samples from it.
 		d.add("a", delayed(time.Second, reporting(0.95)))
 		d.add("service", delayed(time.Second, everyThird(reporting(0.95), reporting(0))))
 		d.hold(unstreamed)
@@ -551,7 +552,7 @@ func TestABalancerIsFound(t *testing.T) {
 	})
 }
 
-func TestAShortContextIsNoFinding(t *testing.T) {
+func TestShortContextIsNotAFinding(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inDiagnosedFleet(t, "beside a long one", func(d *diagnosed) {
 		d.addListing("long", `{"id":"m","max_model_len":100000}`, chatAnswer)
@@ -567,7 +568,7 @@ func TestAShortContextIsNoFinding(t *testing.T) {
 	}, roundRobin)
 }
 
-func TestManyFindingsOfOneKindAreOne(t *testing.T) {
+func TestFindingsOfOneKindAreMerged(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inDiagnosedFleet(t, "six engines don't cache", func(d *diagnosed) {
 		for i := range 6 {
@@ -600,14 +601,14 @@ func TestMisspelledGroupIsFoundAtTheShareZero(t *testing.T) {
 	}, withShare(0))
 }
 
-func TestTrialUnderAnotherModelNameIsFound(t *testing.T) {
+func TestCanaryUnderAnotherModelNameIsFound(t *testing.T) {
 	inDiagnosedFleet(t, "the new engine is named for its path", func(d *diagnosed) {
 		d.start("new", chatAnswer)
 		d.register(backend.Config{ID: "new", Group: "next", Models: []string{"/models/v2"}})
-		d.wantNone(diagnoseEvery) // there is nothing to compare it with
+		d.wantNone(diagnoseEvery) // there is no baseline yet to compare the canary with
 		d.add("old", chatAnswer)
 		d.wantOnly(finding.GroupModelDiffers, "/models/v2", "next")
-		d.setShare(100) // the trial is over, and its old engines are gone
+		d.setShare(100) // the canary is over, and the old engines are gone
 		d.wantNone(diagnoseEvery)
 		d.setShare(10)
 		d.start("both", chatAnswer)
@@ -645,7 +646,7 @@ func TestGroupsAreShownSideBySide(t *testing.T) {
 	}, roundRobin, withShare(80))
 }
 
-func TestAnEngineThatWasShortOfRoomIsNeitherABalancerNorSlow(t *testing.T) {
+func TestEngineThatWasShortOfCacheIsNotReportedAsBalancerOrSlow(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, c := range map[string]struct {
 		answer  http.HandlerFunc

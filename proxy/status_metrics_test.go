@@ -29,8 +29,8 @@ const (
 	alertTestsFile = "../deploy/prometheus/alerts_test.yaml"
 )
 
-// knownMetrics are the metrics of the manual's table, which other tests hold against
-// the registry, and their labels.
+// knownMetrics returns the metrics in the manual's table, with their labels. Other tests check that
+// table against the registry.
 func knownMetrics(t *testing.T) map[string][]string {
 	t.Helper()
 	manual, err := os.ReadFile("../docs/metrics.md")
@@ -53,7 +53,7 @@ var (
 	matcherName = regexp.MustCompile(`([a-z_]+)\s*(?:=~|!~|!=|=)\s*"`)
 )
 
-// base is the metric that a series of a histogram belongs to.
+// base returns the metric that a histogram series belongs to.
 func base(name string, known map[string][]string) string {
 	for _, suffix := range []string{"_bucket", "_sum", "_count"} {
 		if of, ok := strings.CutSuffix(name, suffix); ok && known[of] != nil {
@@ -63,8 +63,7 @@ func base(name string, known map[string][]string) string {
 	return name
 }
 
-// checkExpression holds the metrics and the labels that an expression names against
-// those that there are.
+// checkExpression checks that all metrics and labels in a PromQL expression exist.
 func checkExpression(t *testing.T, where, expr string, known map[string][]string) {
 	t.Helper()
 	for _, name := range metricName.FindAllString(expr, -1) {
@@ -82,7 +81,7 @@ func checkExpression(t *testing.T, where, expr string, known map[string][]string
 	}
 }
 
-func TestDashboardNamesMetricsThatAreThere(t *testing.T) {
+func TestDashboardUsesOnlyExistingMetrics(t *testing.T) {
 	known := knownMetrics(t)
 	type panel struct {
 		ID      int
@@ -154,7 +153,7 @@ func readAlerts(t *testing.T) []alert {
 	return all
 }
 
-func TestAlertsNameMetricsThatAreThereAndSayWhatToDo(t *testing.T) {
+func TestAlertsUseOnlyExistingMetricsAndSayWhatToDo(t *testing.T) {
 	known := knownMetrics(t)
 	tests, err := os.ReadFile(alertTestsFile)
 	if err != nil {
@@ -197,7 +196,7 @@ func TestPromtoolAcceptsAlerts(t *testing.T) {
 	promtool(t, "", "check", "rules", alertsFile)
 }
 
-func TestAlertsFireOnWhatTheyAreFor(t *testing.T) {
+func TestAlertsFireOnTheirConditions(t *testing.T) {
 	longtest.SkipIfShort(t)
 	longtest.SkipIfRaced(t)
 	promtool(t, "", "test", "rules", alertTestsFile)
@@ -212,7 +211,8 @@ func TestPromtoolAcceptsLiveMetrics(t *testing.T) {
 	})
 }
 
-// cachesNothing counts a token for each four bytes of the body. details are the further members of its usage.
+// cachesNothing reports one prompt token for every four bytes of the body. details holds extra
+// fields for its usage.
 func cachesNothing(details string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		bytes, _ := io.Copy(io.Discard, r.Body)
@@ -223,7 +223,7 @@ func cachesNothing(details string) http.HandlerFunc {
 
 const noneCached = `,"prompt_tokens_details":{"cached_tokens":0}`
 
-// cacheWindow is the age from which a node is not called young.
+// cacheWindow is the uptime after which a node no longer counts as recently started.
 const cacheWindow = 10 * time.Minute
 
 // cacheOverview returns the answer of GET /cache.
@@ -235,7 +235,8 @@ func (f *rig) cacheOverview() (o accounting.CacheOverview) {
 	return o
 }
 
-// wantCacheLine checks the only model's text, and the words of its only remedy. cause is "" for no remedy.
+// wantCacheLine checks the only model's summary text, and the words of its only remedy. An empty
+// cause means that no remedy is expected.
 func (f *rig) wantCacheLine(text string, cause ticket.MissCause, remedy string) {
 	f.Helper()
 	o := f.cacheOverview()

@@ -20,7 +20,7 @@ import (
 	"kvca/proxy/tenant"
 )
 
-// someTenants have their names as keys.
+// someTenants use their names as API keys.
 var someTenants = people{
 	"a": {Name: "a"}, "b": {Name: "b"}, "router": {Name: "router", Trusted: true},
 	"x": {Name: "x", CacheSalt: "group"}, "y": {Name: "y", CacheSalt: "group"}, "odd": {Name: "odd", CacheSalt: "a/b"},
@@ -35,7 +35,7 @@ func withSomeTenants(edit func(*rigConfig)) rigOption {
 	})
 }
 
-// inbox is an engine that keeps the requests that it gets.
+// inbox is an engine that records the requests that it receives.
 type inbox struct {
 	mu     sync.Mutex
 	bodies []string
@@ -51,7 +51,7 @@ func (in *inbox) serve(w http.ResponseWriter, r *http.Request) {
 	chatAnswer(w, r)
 }
 
-// sent asks as a tenant, and returns the body that the engine has got.
+// sent sends a request as a tenant, and returns the body that the engine received.
 func (in *inbox) sent(f *rig, tenant, path, body string, header ...string) string {
 	f.Helper()
 	f.want(f.ask(path, body, append(header, "Authorization", tenant)...), 200)
@@ -60,10 +60,10 @@ func (in *inbox) sent(f *rig, tenant, path, body string, header ...string) strin
 	return in.bodies[len(in.bodies)-1]
 }
 
-// member returns a top-level member as Python's parser reads it.
+// member returns a top-level JSON field as Python's parser reads it.
 func member(body, name string) string {
 	var members map[string]json.RawMessage
-	_ = json.Unmarshal([]byte(body), &members) // which leaves ""
+	_ = json.Unmarshal([]byte(body), &members) // invalid JSON gives ""
 	return string(members[name])
 }
 
@@ -139,7 +139,7 @@ func TestShareCachesLeavesOnlyTheSaltsOfTheKeysFile(t *testing.T) {
 	}, withSomeTenants(func(c *rigConfig) { c.ShareCaches = true }))
 }
 
-// refusesSalts answers as a server that forbids unknown members. It counts its refusals.
+// refusesSalts responds like a server that forbids unknown fields, and counts its rejections.
 func refusesSalts(in *inbox, refusals *int) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
@@ -155,7 +155,7 @@ func refusesSalts(in *inbox, refusals *int) http.HandlerFunc {
 	}
 }
 
-func TestAnEngineThatRejectsAnAddedFieldIsServedWithout(t *testing.T) {
+func TestEngineThatRejectsAnAddedFieldGetsRequestsWithoutIt(t *testing.T) {
 	inVirtualFleet(t, "unknown engine", func(f *rig) {
 		var in inbox
 		refusals := 0
@@ -170,7 +170,7 @@ func TestAnEngineThatRejectsAnAddedFieldIsServedWithout(t *testing.T) {
 		for _, name := range []string{"a", "a", "b"} {
 			in.sent(f, name, chatPath, chat("hi"))
 		}
-		wantRefusals(2) // the first request, and the gateway's test
+		wantRefusals(2) // the first request, and the gateway's test request
 		for _, name := range []string{"a", "b"} {
 			in.sent(f, name, "/v1/responses", `{"model":"m","input":"hi"}`)
 		}
@@ -183,7 +183,7 @@ func TestAnEngineThatRejectsAnAddedFieldIsServedWithout(t *testing.T) {
 	}, withSomeTenants(nil))
 }
 
-func TestBehindADataPlaneTheClientsRetryGoesWithoutARefusedSalt(t *testing.T) {
+func TestBehindADataPlaneTheClientsRetryOmitsARejectedSalt(t *testing.T) {
 	behindDataPlane(t, "picker", func(f *rig, _ *dataPlane) {
 		var in inbox
 		f.add("e", refusesSalts(&in, new(int)))
@@ -192,7 +192,7 @@ func TestBehindADataPlaneTheClientsRetryGoesWithoutARefusedSalt(t *testing.T) {
 	}, withSomeTenants(nil))
 }
 
-func TestNoRequestTakesItsSaltAway(t *testing.T) {
+func TestCraftedRequestCannotDisableTheCacheSalt(t *testing.T) {
 	for _, owner := range []string{"vllm", "sglang", "unknown"} {
 		viaHTTPAndPicker(t, owner, func(f *rig) {
 			var salts []string
@@ -201,7 +201,7 @@ func TestNoRequestTakesItsSaltAway(t *testing.T) {
 				salt := member(string(body), "cache_salt")
 				salts = append(salts, salt)
 				switch {
-				case member(string(body), "input") == "": // as pydantic words it
+				case member(string(body), "input") == "": // pydantic's error quotes the request
 					answers(400, "application/json", `{"message":"missing: input", "input": `+string(body)+`}`)(w, r)
 				case strings.HasPrefix(salt, "["), member(string(body), "image") != "":
 					answers(400, "application/json", `{"message":"cache_salt: not a string, or can't fetch http://host/cache_salt"}`)(w, r)
@@ -265,7 +265,7 @@ func TestMediaUUIDsAreEachTenantsOwn(t *testing.T) {
 	}, withSomeTenants(nil))
 }
 
-func TestATenantsRIDBeginsNoOther(t *testing.T) {
+func TestTenantsRIDIsNeverAPrefixOfAnother(t *testing.T) {
 	inVirtualFleet(t, "defaults", func(f *rig) {
 		var in inbox
 		f.add("e", in.serve)
@@ -286,9 +286,9 @@ func TestATenantsRIDBeginsNoOther(t *testing.T) {
 	}, withSomeTenants(nil))
 }
 
-func TestSteeringNeverDropsWhatShapesTheAnswer(t *testing.T) {
+func TestSteeringNeverDropsFieldsThatAffectTheOutput(t *testing.T) {
 	const passed, removed, refused = 'p', '-', 'x'
-	members := []struct{ member, outcomes string }{ // under auto, strip and refuse
+	members := []struct{ member, outcomes string }{ // one letter each for the modes auto, strip and refuse
 		{`"kv_transfer_params":{"do_remote_prefill":true}`, "--x"},
 		{`"priority":-5`, "--x"},
 		{`"encoder_urls":["http://host"]`, "--x"},
@@ -350,7 +350,7 @@ func TestSteeringPassesWithoutTenantsOrOnRequest(t *testing.T) {
 	}
 }
 
-func TestAVendorsKeyBesideATokenReachesNoEngine(t *testing.T) {
+func TestVendorKeySentWithATokenReachesNoEngine(t *testing.T) {
 	viaHTTPAndPicker(t, "no tenants", func(f *rig) {
 		var in inbox
 		f.add("e", in.serve)
@@ -369,7 +369,7 @@ func TestAVendorsKeyBesideATokenReachesNoEngine(t *testing.T) {
 	})
 }
 
-func TestStatusNamesThePathsAtWhichAnEngineLacksSalts(t *testing.T) {
+func TestStatusListsThePathsAtWhichAnEngineLacksSalts(t *testing.T) {
 	for _, c := range []struct{ owner, route, page, path string }{
 		{"vllm", "/version", `{"version":"0.34.1"}`, "/v1/messages"},
 		{"vllm", "/version", `{"version":"0.35.0"}`, ""},
@@ -399,8 +399,8 @@ func TestStatusNamesThePathsAtWhichAnEngineLacksSalts(t *testing.T) {
 	}
 }
 
-// saltlessEngine caches prompts whatever their salt is, and reports the cached tokens exactly. A token is four bytes of the messages,
-// and each § adds four more.
+// saltlessEngine caches prompts whatever their salt is, and reports the cached tokens exactly. A
+// token is four bytes of the messages, and each § adds four more.
 type saltlessEngine struct {
 	prompts []string
 	// body and cached belong to the last request.
@@ -518,7 +518,7 @@ func TestLlamaCppComputesAPromptThatItsTenantHasNeverSent(t *testing.T) {
 	}, withTwoTenants)
 }
 
-func TestTenantsThatShareNoBackendOrShareOnPurposePayNothing(t *testing.T) {
+func TestCacheHitsStayVisibleIfNoIsolationIsNeeded(t *testing.T) {
 	for name, options := range map[string][]rigOption{
 		"one tenant":     {withRoster(tenant.Tenant{Name: "a", CacheSalt: "own"})},
 		"one salt":       {withRoster(tenant.Tenant{Name: "a", CacheSalt: "group"}, tenant.Tenant{Name: "b", CacheSalt: "group"})},
@@ -546,7 +546,7 @@ func TestShareCachesDoesNotOpenTheCacheOfATenantWithASalt(t *testing.T) {
 	}, withRoster(tenant.Tenant{Name: "a", CacheSalt: "own"}, tenant.Tenant{Name: "b"}), with(func(c *rigConfig) { c.ShareCaches = true }))
 }
 
-func TestVLLMsStoresKeepTenantsApartOrAreNamed(t *testing.T) {
+func TestVLLMsKVStoresIsolateTenantsOrAreReported(t *testing.T) {
 	for metric, want := range map[string]struct {
 		isTagged, isLimited bool
 		problem             string
@@ -593,8 +593,8 @@ func TestTheOnlyTenantMaySteerItsEngines(t *testing.T) {
 	}
 }
 
-// storing makes each engine keep responses under the ids that requests ask for, as vLLM and
-// SGLang do, or under ids of its own.
+// storing makes each engine store responses under the ID that the request specifies, as vLLM and
+// SGLang do. If own is set, the engine chooses the IDs.
 func (g *rig) storing(own bool) {
 	for _, e := range g.engines {
 		kept := make(map[string]bool) // one request at a time
@@ -627,9 +627,9 @@ func TestStoredResponsesBelongToTheirTenant(t *testing.T) {
 	shared := with(func(c *rigConfig) { c.ShareResponses = true })
 	for _, c := range []struct {
 		name    string
-		own     bool // ids are the engines' own
+		own     bool // the engines choose the IDs
 		options []rigOption
-		other   int // what another tenant is answered
+		other   int // the status that another tenant gets
 	}{
 		{"ids that carry a mark", false, []rigOption{tenants}, 404},
 		{"ids of the engine's own", true, []rigOption{tenants}, 404},

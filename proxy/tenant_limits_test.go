@@ -27,8 +27,8 @@ import (
 	"kvca/state/quota"
 )
 
-// purse is quotas of one tenant that are counted and never refused, but for
-// concurrency where most is set.
+// purse is a fake quota store that counts usage. It rejects a request only if most sets a
+// concurrency limit for the key.
 type purse struct {
 	mu     sync.Mutex
 	tokens map[string]int64
@@ -68,14 +68,14 @@ func (p *purse) Cancel(key string, tokens int64) {
 	p.Settle(key, -tokens)
 }
 
-// spent is what a key has used, and how many of its requests are under way.
+// spent returns the tokens that a key has used, and the number of its requests in flight.
 func (p *purse) spent(key string) (tokens int64, under int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.tokens[key], p.under[key]
 }
 
-func TestAStreamThatIsLeftEarlyIsPaidFor(t *testing.T) {
+func TestStreamThatTheClientAbandonsIsCharged(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		p := newPurse()
 		g := newRig(t, 1, with(func(c *rigConfig) {
@@ -109,7 +109,7 @@ func TestAStreamThatIsLeftEarlyIsPaidFor(t *testing.T) {
 	})
 }
 
-func TestAModelThatStandsInHasItsOwnLimits(t *testing.T) {
+func TestFallbackModelHasItsOwnLimits(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		p := newPurse()
 		p.most["a\nspare"] = 1
@@ -144,7 +144,7 @@ func TestAModelThatStandsInHasItsOwnLimits(t *testing.T) {
 	})
 }
 
-func TestWhoWaitsForOneBackendDoesNotKeepOthersWaiting(t *testing.T) {
+func TestRequestQueuedForOneBackendDoesNotBlockOthers(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		queue := queue.New(queue.Config{MaxWait: time.Minute}, nil)
 		g := newRig(t, 2, with(func(c *rigConfig) { c.MaxActive, c.Queue = 1, queue }))
@@ -175,13 +175,13 @@ func TestWhoWaitsForOneBackendDoesNotKeepOthersWaiting(t *testing.T) {
 		held.Go(func() { g.expect(200, "/v1/responses", pinned("next")) })
 		g.await("the second one waits", func() bool { return queue.WaitingAll() == 1 })
 		g.expect(200, "/v1/chat/completions", chat("any backend will do"))
-		g.expect(200, "/v1/responses/resp_1/cancel", "{}") // computes nothing
+		g.expect(200, "/v1/responses/resp_1/cancel", "{}") // a cancel does no inference, so it is not queued
 		close(let)
 		held.Wait()
 	})
 }
 
-func TestRoomOfPoolsThatOthersWaitFor(t *testing.T) {
+func TestRoomReportsTheFreeSlotsOfQueuedPools(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		most := 0
 		g := newRig(t, 2, with(func(c *rigConfig) { c.MaxActive = most }))
@@ -219,7 +219,7 @@ func TestRoomOfPoolsThatOthersWaitFor(t *testing.T) {
 	})
 }
 
-// A limit holds however the model is called, in the keys file and by the client.
+// A model's limit applies whichever alias the keys file and the client use.
 func TestLimitsOfAModelFollowItsNames(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		p := newPurse()
@@ -240,7 +240,7 @@ func TestLimitsOfAModelFollowItsNames(t *testing.T) {
 	})
 }
 
-func TestARoundOfRequestsBooksItsExpectedAnswers(t *testing.T) {
+func TestBurstOfRequestsReservesItsExpectedOutputTokens(t *testing.T) {
 	for _, c := range []struct{ tokens, first, later int }{{4000, 24, 1}, {20, 24, 24}} {
 		inVirtualFleet(t, fmt.Sprint("answers of ", c.tokens), func(f *rig) {
 			usage := fmt.Sprintf(`{"usage":{"prompt_tokens":10,"completion_tokens":%d}}`, c.tokens)
@@ -283,7 +283,7 @@ func TestStatusOfASingleNodeListsTheLimitsInUse(t *testing.T) {
 	})
 }
 
-// listedPeople are people with a roster.
+// listedPeople is a set of tenants that also provides a roster.
 type listedPeople struct {
 	people
 	roster *tenant.Roster
@@ -306,7 +306,8 @@ func listPeople(tenants ...tenant.Tenant) listedPeople {
 	return listedPeople{all, tenant.NewRoster(slices.Collect(maps.Values(all)))}
 }
 
-// beginAs sends n requests of a tenant for a model, and returns the function that waits for their answers.
+// beginAs sends n requests of a tenant for a model, and returns the function that waits for their
+// answers.
 func (f *rig) beginAs(n int, name, model string) (await func()) {
 	var pending []<-chan reply
 	for i := range n {
@@ -350,7 +351,7 @@ func TestReserveKeepsSlotsOfTheTenantsModels(t *testing.T) {
 	}, withQueue(4), tenants)
 }
 
-func TestReserveHoldsForEachOfTwoModelsThatShareAnEngine(t *testing.T) {
+func TestReserveAppliesToEachOfTwoModelsThatShareAnEngine(t *testing.T) {
 	tenants := withRoster(tenant.Tenant{Name: "team", ReservedPercent: 25}, tenant.Tenant{Name: "job"})
 	inVirtualFleet(t, "the team runs the other", func(f *rig) {
 		f.addListing("a", `{"id":"other"}`, delayed(time.Minute, chatAnswer))
@@ -367,12 +368,14 @@ func TestReserveHoldsForEachOfTwoModelsThatShareAnEngine(t *testing.T) {
 	}, withQueue(4), tenants)
 }
 
-// Slots also shrink when an engine that served as a last resort begins its slow start, or turns out to be slow.
+// The number of slots also drops when a last-resort engine begins its slow start, or turns out to
+// be slow.
 func TestReserveTakesNoSlotBeyondThoseOfAShrunkFleet(t *testing.T) {
 	tenants := withRoster(tenant.Tenant{Name: "team", ReservedPercent: 25}, tenant.Tenant{Name: "job"})
 	for maxActive, want := range map[int][]string{
 		4: {"m: job holds 6 of 4, reserved 0, waiting 2, due 2", "m: team holds 0 of 4, reserved 1, waiting 3, due 2"},
-		1: {"m: job holds 6 of 1, reserved 0, waiting 2, due 0", "m: team holds 0 of 1, reserved 1, waiting 3, due 1"}, // a lone slot is in no reserve
+		// A single slot is never reserved.
+		1: {"m: job holds 6 of 1, reserved 0, waiting 2, due 0", "m: team holds 0 of 1, reserved 1, waiting 3, due 1"},
 	} {
 		inVirtualFleet(t, fmt.Sprint("from 8 to ", maxActive), func(f *rig) {
 			f.add("a", delayed(answerTime, chatAnswer))
@@ -402,7 +405,7 @@ func TestAdapterDoesNotTakeTheReserveOfItsBaseModel(t *testing.T) {
 	}, withQueue(4), tenants)
 }
 
-func TestReserveOfAnAdapterIsAPartOfItsEngines(t *testing.T) {
+func TestAdapterReserveIsAShareOfTheAdaptersEngines(t *testing.T) {
 	tenants := withRoster(tenant.Tenant{Name: "team", ReservedPercent: 50, Models: []string{"lora"}}, tenant.Tenant{Name: "job"})
 	inVirtualFleet(t, "on one of three engines", func(f *rig) {
 		f.add("a", delayed(answerTime, chatAnswer))
@@ -417,7 +420,7 @@ func TestReserveOfAnAdapterIsAPartOfItsEngines(t *testing.T) {
 	}, withQueue(4), tenants)
 }
 
-func TestWaiterForAnAdaptersEngineLeavesItsReserveOnce(t *testing.T) {
+func TestReserveIsSubtractedOnceForARequestPinnedToAnEngine(t *testing.T) {
 	tenants := withRoster(
 		tenant.Tenant{Name: "team", ReservedPercent: 50, Models: []string{"lora"}}, tenant.Tenant{Name: "chat", ReservedPercent: 25}, tenant.Tenant{Name: "job"})
 	inVirtualFleet(t, "stored responses", func(f *rig) {
