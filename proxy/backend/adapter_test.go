@@ -13,7 +13,7 @@ import (
 	"kvca/proxy/backend/dialect"
 )
 
-// listing is /v1/models as vLLM writes it: a base model and adapters on top.
+// listing returns /v1/models as vLLM writes it, with a base model and its adapters.
 func listing(root string, base string, adapters ...string) string {
 	cards := []string{fmt.Sprintf(`{"id":%q,"object":"model","created":1764489247,"owned_by":"vllm","root":%q,"parent":null,"max_model_len":32768,"permission":[]}`, base, root)}
 	for _, a := range adapters {
@@ -24,7 +24,7 @@ func listing(root string, base string, adapters ...string) string {
 
 func (e *engine) lists(text string) { e.set(func(e *engine) { e.listing = text }) }
 
-// serving are the backends that a model's requests may go to.
+// serving returns the IDs of the backends that may get a model's requests.
 func (f *testFleet) serving(model string) string {
 	synctest.Wait()
 	list, _ := f.Model(model)
@@ -58,7 +58,7 @@ func TestAdaptersAreFollowedWithoutLoad(t *testing.T) {
 	})
 }
 
-func TestAnEngineThatLacksAnAdapterIsBelievedAtOnce(t *testing.T) {
+func TestMissingAdapterReportTakesEffectAtOnce(t *testing.T) {
 	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		for _, id := range []string{"a", "b"} {
 			f.engines[id].lists(listing("/m", "m", "french"))
@@ -91,7 +91,7 @@ func TestAnEngineThatLacksAnAdapterIsBelievedAtOnce(t *testing.T) {
 	})
 }
 
-func TestNothingIsTakenOffAConfiguredList(t *testing.T) {
+func TestConfiguredModelsAreNeverRemoved(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.add(Config{ID: "x", URL: "http://a:80", Models: []string{"mine"}})
 		f.backend("x").ReportMissingModel("mine")
@@ -101,7 +101,7 @@ func TestNothingIsTakenOffAConfiguredList(t *testing.T) {
 	})
 }
 
-func TestWhatSaysThatThereIsNoSuchModel(t *testing.T) {
+func TestWhichErrorsMeanAMissingModel(t *testing.T) {
 	for body, want := range map[string]bool{
 		`{"error":{"message":"The model ` + "`french`" + ` does not exist.","type":"NotFoundError","param":"model","code":404}}`:     true,
 		`{"object":"error","message":"The model ` + "`french`" + ` does not exist.","type":"NotFoundError","param":null,"code":404}`: true,
@@ -120,7 +120,7 @@ func TestWhatSaysThatThereIsNoSuchModel(t *testing.T) {
 	}
 }
 
-func TestARefusalCanBeReadAfterItWasLookedAt(t *testing.T) {
+func TestErrorBodyCanBeReadAfterInspection(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		refusal := "{\"error\":{\"message\":\"The model `french` does not exist.\",\"code\":404}}"
 		for name, body := range map[string]string{"short": refusal, "long": refusal + strings.Repeat(" ", 12<<10)} {
@@ -168,7 +168,7 @@ func TestModelsThatWereServedOnceAreBounded(t *testing.T) {
 }
 
 // SGLang lists adapters by their own names, and serves them as BASE:NAME.
-func TestSGLangsAdaptersAreAskedForBesideTheirBase(t *testing.T) {
+func TestSGLangsAdaptersAreRequestedAsBaseColonName(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.engines["a"].set(func(e *engine) {
 			e.listing = `{"data":[{"id":"m","owned_by":"sglang"},{"id":"french","owned_by":"sglang","root":"/loras/french","parent":"m"}]}`

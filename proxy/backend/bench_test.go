@@ -45,7 +45,7 @@ func BenchmarkDo(b *testing.B) {
 	}
 }
 
-// BenchmarkPlainTransport is the floor: net/http alone.
+// BenchmarkPlainTransport measures net/http alone, as a baseline.
 func BenchmarkPlainTransport(b *testing.B) {
 	for _, size := range sizes {
 		b.Run(strconv.Itoa(size), func(b *testing.B) {
@@ -70,8 +70,8 @@ func BenchmarkPlainTransport(b *testing.B) {
 	}
 }
 
-// TestIdleCost measures what watching a hundred idle backends costs: run it with
-// KVCA_IDLE_COST=30s. The engines are another process, this test again.
+// TestIdleCost measures the cost of watching a hundred idle backends. Run it with
+// KVCA_IDLE_COST=30s. The engines run in a child process, which executes this test again.
 func TestIdleCost(t *testing.T) {
 	span, err := time.ParseDuration(os.Getenv("KVCA_IDLE_COST"))
 	if err != nil {

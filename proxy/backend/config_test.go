@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestValidateNamesEveryFault(t *testing.T) {
+func TestValidateReportsEveryError(t *testing.T) {
 	c := Config{
 		ID: "a b", URL: "ftp://host", Weight: -1, Models: []string{""}, CacheTokens: -5, APIKey: "a\nb",
 	}
@@ -60,15 +60,16 @@ func TestURLs(t *testing.T) {
 	}
 }
 
-// Whatever adds a backend completes its configuration first.
-func TestIDsThatAreNoneAreRefusedWithWhatIsAllowed(t *testing.T) {
+// Every way of adding a backend calls Complete first.
+func TestInvalidIDsAreRejectedWithTheAllowedFormat(t *testing.T) {
 	for _, id := range []string{"*", "a b", "a/b", "gpu\u202e1-", "a\x1b[2J", "a,b", "a=b", "gpü", strings.Repeat("x", 129)} {
 		_, err := Config{ID: id, URL: "http://h:1"}.Complete()
 		if err == nil || !strings.HasPrefix(err.Error(), "id: ") || !strings.Contains(err.Error(), "want 1 to 128 letters of a-z and A-Z, digits, and . _ - : @ [ ] %") || strings.ContainsAny(err.Error(), "\u202e\x1b") {
 			t.Errorf("%q: %v", id, err)
 		}
 	}
-	// What a URL makes by itself stays an id, and where it does not, one has to be given.
+	// An ID derived from a URL is normally valid. If it is not, the configuration must specify an
+	// ID.
 	for url, id := range map[string]string{
 		"http://10.0.0.1:8000": "10.0.0.1:8000", "https://gpu-1.example": "gpu-1.example:443", "http://a_b:1": "a_b:1",
 		"http://[fe80::1%25eth0]:8000": "[fe80::1%eth0]:8000",
@@ -85,7 +86,7 @@ func TestIDsThatAreNoneAreRefusedWithWhatIsAllowed(t *testing.T) {
 	}
 }
 
-// Validate returns only the faults that Complete finds.
+// Validate returns only the errors of Complete.
 func (c Config) Validate() error {
 	_, err := c.Complete()
 	return err

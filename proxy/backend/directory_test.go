@@ -18,8 +18,7 @@ import (
 	"kvca/state/ring"
 )
 
-// fromScratch is what a directory says of one model, computed from the roles of all
-// backends.
+// fromScratch computes the expected directory entry of one model from the roles of all backends.
 func fromScratch(backends []*Backend, name string) *backendList {
 	list, known := &backendList{}, false
 	for _, b := range backends {
@@ -52,8 +51,8 @@ func sameList(a, b *backendList) bool {
 	return slices.Equal(a.backends, b.backends) && a.fingerprint == b.fingerprint && a.adapter == b.adapter
 }
 
-// TestDirectoryEqualsOneMadeFromScratch changes a directory at random, and reads it in
-// between, so that copies which a change should have dropped are noticed.
+// The test changes a directory at random and reads it between changes, to catch cached copies that
+// a change should have invalidated.
 func TestDirectoryEqualsOneMadeFromScratch(t *testing.T) {
 	models := []string{"m", "n", "french", "greek"}
 	rapid.Check(t, func(t *rapid.T) {
@@ -143,7 +142,7 @@ func TestDirectoryIsReadWhileItChanges(t *testing.T) {
 	work.Wait()
 }
 
-// bytesToAdd is how many bytes are allocated while n backends are added and removed.
+// bytesToAdd returns the bytes allocated while n backends are added and removed.
 func bytesToAdd(t *testing.T, n int) uint64 {
 	var before, after runtime.MemStats
 	simtest.Test(t, func(t *testing.T) {
@@ -168,8 +167,8 @@ func bytesToAdd(t *testing.T, n int) uint64 {
 	return after.TotalAlloc - before.TotalAlloc
 }
 
-// TestCostOfAddingBackendsIsLinear counts allocated bytes, not time: whatever is made
-// anew of the whole fleet for each backend shows in them.
+// The test counts allocated bytes instead of time. They reveal any fleet-wide structure that is
+// rebuilt for each backend.
 func TestCostOfAddingBackendsIsLinear(t *testing.T) {
 	longtest.SkipIfShort(t)
 	few, many := bytesToAdd(t, 250), bytesToAdd(t, 1000)

@@ -8,7 +8,7 @@ import (
 	"kvca/router/fleet"
 )
 
-// failAll reports failures of two prompts to a backend until its breaker would open.
+// failAll reports enough failures, for two different prompts, to open a backend's circuit breaker.
 func failAll(b *Backend, f upstream.Failure) {
 	for chain := range uint64(4) {
 		b.ReportEnd(f, Origin{Prompt: chain % 2}, nil)
@@ -38,7 +38,7 @@ func TestNeverMoreThanHalfOfAPoolIsEjected(t *testing.T) {
 	}
 }
 
-func TestHalfOfEachModelsPoolStaysIn(t *testing.T) {
+func TestHalfOfEachModelsPoolStaysInService(t *testing.T) {
 	inFleet(t, 4, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.engines["d"].set(func(e *engine) { e.models = []string{"m", "only-d"} })
 		time.Sleep(time.Minute)
@@ -62,7 +62,7 @@ func TestPromptThatFailsEverywhereEjectsNone(t *testing.T) {
 	})
 }
 
-func TestClientErrorsAreNoFailures(t *testing.T) {
+func TestClientErrorsAreNotFailures(t *testing.T) {
 	for status, want := range map[int]upstream.Failure{200: upstream.NoFailure, 400: upstream.NoFailure, 404: upstream.NoFailure, 429: upstream.NoFailure, 500: upstream.BadStatus, 501: upstream.NoFailure, 502: upstream.BadStatus, 503: upstream.BadStatus} {
 		if got := upstream.Classify(nil, status); got != want {
 			t.Errorf("%d: %v, want %v", status, got, want)
@@ -82,7 +82,8 @@ func TestEjectedBackendReturnsThroughAProbeAndARequest(t *testing.T) {
 		if got := b.Status(); got.Breaker != "half-open" || got.Speed > 0.2 {
 			t.Fatalf("breaker %s, speed %v", got.Breaker, got.Speed)
 		}
-		b.ReportEnd(upstream.BadStatus, Origin{Prompt: 9}, nil) // one is enough now, and it stays out for longer
+		// One failure now reopens the breaker, and for longer than before.
+		b.ReportEnd(upstream.BadStatus, Origin{Prompt: 9}, nil)
 		f.wantStanding("a", fleet.Broken)
 		time.Sleep(1700 * time.Millisecond)
 		f.wantStanding("a", fleet.Broken)
@@ -118,7 +119,7 @@ func TestSuccessClosesAnOpenBreaker(t *testing.T) {
 		b := f.backend("a")
 		failAll(b, upstream.BadStatus)
 		f.wantStanding("a", fleet.Broken)
-		b.ReportEnd(upstream.NoFailure, Origin{Prompt: 1}, nil) // tried for lack of another
+		b.ReportEnd(upstream.NoFailure, Origin{Prompt: 1}, nil) // used as a last resort
 		f.wantStanding("a", fleet.Available)
 	})
 }

@@ -10,8 +10,9 @@ import (
 	"testing"
 )
 
-// What differs between engines belongs in proxy/backend/dialect. Comments may give engines as examples.
-func TestCodeNamesNoEngine(t *testing.T) {
+// Engine-specific code belongs in proxy/backend/dialect. Comments may still mention engines as
+// examples.
+func TestCodeMentionsNoSpecificEngine(t *testing.T) {
 	engineName := regexp.MustCompile(`(?i:vllm|sglang|llama|tensorrt|trtllm|lmcache)|TGI|\btgi`)
 	files, err := filepath.Glob("*.go")
 	if err != nil || len(files) == 0 {

@@ -58,7 +58,7 @@ func TestBackendReturnsWithinFiveSeconds(t *testing.T) {
 	}
 }
 
-func TestHostThatVanishesIsFoundAndFoundAgain(t *testing.T) {
+func TestVanishedHostAndItsReturnAreDetected(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.engines["a"].kill()
 		f.network.mu.Lock()
@@ -140,7 +140,7 @@ func TestEngineThatSleepsGetsNoRequestsUntilItIsWoken(t *testing.T) {
 	})
 }
 
-// SGLang's /health generates something, so that it takes a second and more.
+// SGLang's /health generates a token, so it takes a second or more.
 func TestSGLangIsAskedWhetherItIsReady(t *testing.T) {
 	const listing = `{"data":[{"id":"m","object":"model","owned_by":"sglang"}]}`
 	for _, c := range []struct {
@@ -169,12 +169,12 @@ func TestSGLangIsAskedWhetherItIsReady(t *testing.T) {
 }
 
 // llama.cpp answers 501 without --metrics, and 400 as a router.
-func TestEngineWithoutMetricsIsAskedForThemSeldom(t *testing.T) {
+func TestEngineWithoutMetricsIsRarelyScraped(t *testing.T) {
 	for _, status := range []int{404, 400, 501} {
 		inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 			e := f.engines["a"]
 			e.set(func(e *engine) { e.noMetrics = status })
-			f.slots.setActive("a", 1) // or it is idle, and asked seldom for that
+			f.slots.setActive("a", 1) // an idle engine would be scraped rarely anyway
 			time.Sleep(2 * time.Minute)
 			before := e.asked("/metrics")
 			time.Sleep(10 * time.Minute)
@@ -186,7 +186,7 @@ func TestEngineWithoutMetricsIsAskedForThemSeldom(t *testing.T) {
 	}
 }
 
-func TestLateAnswerOfABusyEngineIsExcused(t *testing.T) {
+func TestSlowHealthCheckOfABusyEngineIsTolerated(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		e, b := f.engines["a"], f.backend("a")
 		e.set(func(e *engine) { e.hang = true })
@@ -258,7 +258,7 @@ func TestDrainOutranksHealth(t *testing.T) {
 		if err := f.Undrain("a"); err != nil {
 			t.Fatal(err)
 		}
-		if err := f.Undrain("a"); err != nil { // a peer's news of it
+		if err := f.Undrain("a"); err != nil { // the same change, reported by a peer
 			t.Fatal(err)
 		}
 		if got := strings.Count(f.log.String(), "drain changed"); got != 2 {
@@ -271,7 +271,7 @@ func TestDrainOutranksHealth(t *testing.T) {
 	})
 }
 
-func TestIdleBackendsAreAskedSeldom(t *testing.T) {
+func TestIdleBackendsAreRarelyProbed(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		e := f.engines["a"]
 		e.set(func(e *engine) { e.metrics = "vllm:num_requests_running 0\n" })

@@ -25,7 +25,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fakeSlots records what the pool tells the router.
+// fakeSlots records the pool's calls to the router.
 type fakeSlots struct {
 	mu      sync.Mutex
 	next    state.BackendNumber
@@ -102,7 +102,7 @@ func (s *fakeSlots) cache(id string) [2]int {
 	return s.caches[id]
 }
 
-// network is TCP without sockets: addresses that nobody listens on refuse.
+// network is an in-memory TCP network. Addresses without a listener refuse connections.
 type network struct {
 	mu        sync.Mutex
 	listeners map[string]*fakeListener
@@ -151,7 +151,6 @@ func (n *network) dialled(address string) int {
 	return n.dials[address]
 }
 
-// fakeListener is one address's listener.
 type fakeListener struct {
 	network *network
 	address string
@@ -181,7 +180,7 @@ func (d *fakeListener) Close() error {
 
 func (d *fakeListener) Addr() net.Addr { return &net.TCPAddr{} }
 
-// engine is an inference server whose answers a test sets.
+// engine is a fake inference server whose responses the test sets.
 type engine struct {
 	id, address string
 	network     *network
@@ -189,16 +188,16 @@ type engine struct {
 	mu      sync.Mutex
 	health  int // status of /health
 	models  []string
-	listing string // of /v1/models, in place of models
-	refusal string // body of a 404 to everything else
-	metrics string // empty: none
-	loads   string // of SGLang's /v1/loads
-	info    string // of /version, /model_info and /server_info
-	// noMetrics is the status of /metrics where there are none; 0: 404.
+	listing string // the body of /v1/models; overrides models
+	refusal string // the body of a 404 for all other paths
+	metrics string // empty for no metrics
+	loads   string // the body of SGLang's /v1/loads
+	info    string // the body of /version, /model_info and /server_info
+	// noMetrics is the status of /metrics if metrics is empty. 0 means 404.
 	noMetrics int
-	status    int                       // of everything else
+	status    int                       // the status of all other paths
 	hang      bool                      // /health never answers
-	slow      time.Duration             // that /health takes
+	slow      time.Duration             // how long /health takes
 	onScrape  func(http.ResponseWriter) // runs before /metrics is answered
 	hits      map[string]int
 	server    *http.Server
@@ -280,7 +279,7 @@ func (e *engine) kill() {
 	synctest.Wait()
 }
 
-// fleet is a pool over engines that live in the test's bubble.
+// testFleet is a pool of fake engines that run in virtual time.
 type testFleet struct {
 	*Pool
 	t       *testing.T
@@ -312,7 +311,7 @@ func inFleet(t *testing.T, engines int, config PoolConfig, test func(t *testing.
 				e.kill()
 			}
 			pool.Close()
-			time.Sleep(time.Hour) // for peers that are slow on purpose
+			time.Sleep(time.Hour) // lets deliberately slow servers finish
 		}()
 		if err := pool.WaitReady(t.Context()); err != nil {
 			t.Fatal(err)

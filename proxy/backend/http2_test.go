@@ -15,7 +15,7 @@ import (
 	"kvca/proxy/backend/upstream"
 )
 
-// http2Refusal is what a server does with a request in place of an answer.
+// http2Refusal is how a server rejects a request instead of answering it.
 type http2Refusal func(f *http2.Framer, stream uint32)
 
 func goAway(f *http2.Framer, stream uint32) { f.WriteGoAway(max(stream, 2)-2, http2.ErrCodeNo, nil) }
@@ -24,7 +24,8 @@ func resetWith(code http2.ErrCode) http2Refusal {
 	return func(f *http2.Framer, stream uint32) { f.WriteRSTStream(stream, code) }
 }
 
-// refusingServer speaks HTTP/2 without TLS. It refuses its first POSTs, each a second after its body.
+// refusingServer speaks HTTP/2 without TLS. It rejects its first POSTs, each one second after its
+// body has arrived.
 type refusingServer struct {
 	refuse    http2Refusal
 	refusals  int64

@@ -9,8 +9,9 @@ import (
 	"kvca/router/fleet"
 )
 
-// Another engine at an address that is known starts with nothing.
-func TestAnotherEngineAtTheSameAddressStartsWithNothing(t *testing.T) {
+// A different engine at a known address has an empty cache, so its block map entries must be
+// dropped.
+func TestNewEngineAtTheSameAddressStartsWithAnEmptyCache(t *testing.T) {
 	longtest.SkipIfShort(t)
 	down := 10 * time.Second
 	for name, c := range map[string]struct {
@@ -89,7 +90,7 @@ func TestABackendIsChangedInPlace(t *testing.T) {
 	})
 }
 
-func TestARemoteBackendIsOneOfAnotherZone(t *testing.T) {
+func TestBackendInAnotherZoneIsRemote(t *testing.T) {
 	for _, c := range []struct {
 		node, backend string
 		remote        bool

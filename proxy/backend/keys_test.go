@@ -14,7 +14,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// addWithKey starts the engine with one key, and adds it with a file of that text.
+// addWithKey starts an engine that accepts key, and adds it with a key file that contains text.
 func (e *secureEngine) addWithKey(key, text string) (b *Backend, file string) {
 	e.keys = []string{key}
 	e.start(nil)
@@ -22,7 +22,8 @@ func (e *secureEngine) addWithKey(key, text string) (b *Backend, file string) {
 	return e.add("http", Config{APIKeyFile: file}), file
 }
 
-// takeKeys first lets a probe of the same instant end, which could otherwise find both keys wrong.
+// takeKeys sets the keys that the engine accepts. It first lets any probe of the same instant
+// finish, which could otherwise see both keys rejected.
 func (e *secureEngine) takeKeys(keys ...string) {
 	synctest.Wait()
 	e.set(func() { e.keys = keys })
@@ -52,12 +53,12 @@ func TestEngineKeepsItsOldKeyUntilItRefusesIt(t *testing.T) {
 			_, file := e.addWithKey("old", "old\n")
 			rewrite(t, file, text)
 			time.Sleep(time.Minute)
-			e.wantRefusals(1, 1) // the test of the new key
+			e.wantRefusals(1, 1) // one probe tries the new key
 			e.wantPost(200, "old")
 			e.takeKeys("new")
 			e.wantPost(200, "old", "new")
 			e.wantPost(200, "new")
-			e.takeKeys("old") // the rollout is taken back
+			e.takeKeys("old") // the rollout is reverted
 			e.wantPost(200, "new", "old")
 			if status := e.Get("e").Status(); e.slots.voided("e") > 0 || status.Reason != "" {
 				t.Errorf("%d voids, and the status %+v", e.slots.voided("e"), status)
@@ -66,7 +67,7 @@ func TestEngineKeepsItsOldKeyUntilItRefusesIt(t *testing.T) {
 	}
 }
 
-func TestEngineThatTakesBothKeysGetsTheNewOne(t *testing.T) {
+func TestEngineThatAcceptsBothKeysGetsTheNewOne(t *testing.T) {
 	withSecureEngine(t, func(t *testing.T, e *secureEngine) {
 		b, file := e.addWithKey("old", "old")
 		e.takeKeys("old", "new")
@@ -89,8 +90,8 @@ func TestKeyThatLeavesTheFileIsDroppedOnceTheEngineHasAnother(t *testing.T) {
 	})
 }
 
-// A data plane sends the header of Outgoing, and tries no other key.
-func TestProbesFindTheKeyThatTheEngineTakes(t *testing.T) {
+// A data plane sends the header that Outgoing returns, and never tries another key.
+func TestProbesFindTheKeyThatTheEngineAccepts(t *testing.T) {
 	for _, refusal := range []int{http.StatusUnauthorized, http.StatusForbidden} {
 		withSecureEngine(t, func(t *testing.T, e *secureEngine) {
 			e.refusal = refusal
@@ -103,7 +104,7 @@ func TestProbesFindTheKeyThatTheEngineTakes(t *testing.T) {
 				}
 			}
 			want("old")
-			ReadModels([]*Backend{b}) // so that the next regular reading is seconds away
+			ReadModels([]*Backend{b}) // so that the next regular read is seconds away
 			e.takeKeys("new")
 			b.ReportRefusedKey("/v1/completions", refusal)
 			time.Sleep(2 * time.Second)
@@ -223,7 +224,7 @@ func TestAnotherKeyFileChangesABackendInPlace(t *testing.T) {
 	})
 }
 
-// A discovery source reads its key at the start, and adds backends for months.
+// A discovery source reads its key once at startup, but keeps adding backends for months.
 func TestNewBackendTakesItsKeyFromTheFileIfItCan(t *testing.T) {
 	for text, want := range map[string]string{"new": "new", "": "old"} {
 		withSecureEngine(t, func(t *testing.T, e *secureEngine) {

@@ -2,7 +2,7 @@ package backend
 
 import "testing"
 
-func TestLockstepIsANameOrTheHost(t *testing.T) {
+func TestLockstepGroupIsANameOrTheHost(t *testing.T) {
 	for given, want := range map[string]string{"ranks-1": "ranks-1", "host": "host gpu-1", "host gpu-1": "", "true": ""} {
 		c, err := Config{URL: "http://GPU-1:8001", Lockstep: given}.Complete()
 		if (err != nil) != (want == "") || err == nil && c.lockstepName() != want {

@@ -7,7 +7,7 @@ import (
 	"kvca/router/fleet"
 )
 
-func TestPeersModelListEndsWhatANodeHasAssumedOfLoadedModels(t *testing.T) {
+func TestPeersModelListOverridesAssumedLoadedModels(t *testing.T) {
 	swaps := func(e *probedEngine, _ int, _ *Config) {
 		e.pages["/v1/models"] = page(200, `{"data":[{"id":"a","owned_by":"llama-swap","status":{"value":"loaded"}}]}`)
 	}

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-func TestChangesThatPeersShouldKnowAreTold(t *testing.T) {
+func TestPeersAreNotifiedOfRelevantChanges(t *testing.T) {
 	var told atomic.Int64
 	inFleet(t, 1, PoolConfig{OnChange: func() { told.Add(1) }}, func(t *testing.T, f *testFleet) {
 		e := newEngine(f.network, "x")
@@ -38,7 +38,7 @@ func TestChangesThatPeersShouldKnowAreTold(t *testing.T) {
 	})
 }
 
-func TestLearnedBackendGoesAsItCame(t *testing.T) {
+func TestBackendLearnedFromAPeerIsRemovedOnlyByForget(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.add(Config{ID: "x", URL: "http://x:80", Learned: true})
 		if s := f.Status(); s[0].Learned || !s[1].Learned {
@@ -59,8 +59,8 @@ func TestLearnedBackendGoesAsItCame(t *testing.T) {
 	})
 }
 
-// Peers may see what this node does not; however many do, and however often they
-// say so, the engine is asked once a second.
+// A peer that sees a failure sends a hint to probe the engine. However many hints arrive, the
+// engine is probed at most once a second.
 func TestHintsCauseOneProbeASecond(t *testing.T) {
 	inFleet(t, 1, PoolConfig{HealthInterval: time.Minute}, func(t *testing.T, f *testFleet) {
 		time.Sleep(10 * time.Second)

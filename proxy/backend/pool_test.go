@@ -130,8 +130,8 @@ func TestModelCardsAreMerged(t *testing.T) {
 	}
 }
 
-// Agents size their context by what engines say, each in members of its own.
-func TestModelCardsKeepEnginesOwnMembers(t *testing.T) {
+// Agents size their context from the model card, where each engine uses its own fields.
+func TestModelCardsKeepEngineSpecificFields(t *testing.T) {
 	const said = `{"id":"m","object":"model","created":5,"owned_by":"llamacpp","capabilities":["vision"],"meta":{"n_ctx":32768}}`
 	a := dialect.ReadCard([]byte(said))
 	b := dialect.ReadCard([]byte(`{"id":"m","context_length":32768,"meta":{"n_ctx":1},"permission":[{"id":"modelperm-1"}]}`))
@@ -164,7 +164,7 @@ func TestReadyWaitsForEveryFirstDiscovery(t *testing.T) {
 				c.prepare(f.network, e)
 				start := time.Now()
 				f.add(Config{ID: "x", URL: "http://x:80"})
-				// One that answers may have done so by now; one that hangs has not.
+				// An engine that responds may be ready by now, but one that hangs cannot be.
 				if c.wait > 0 && f.Ready() {
 					t.Fatal("ready at once")
 				}
@@ -205,7 +205,7 @@ func TestWaitReadyEndsWithItsContext(t *testing.T) {
 	})
 }
 
-func TestClosedPoolTakesNoMore(t *testing.T) {
+func TestClosedPoolAcceptsNoBackend(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.Close()
 		f.Close()
@@ -286,8 +286,7 @@ func gather(t *testing.T, reg *prometheus.Registry) string {
 	return text.String()
 }
 
-// Readers, reports, drains, additions and removals at the same time: the race
-// detector looks on.
+// Reads, reports, drains, additions and removals run concurrently, for the race detector to check.
 func TestPoolUnderChange(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inFleet(t, 4, PoolConfig{}, func(t *testing.T, f *testFleet) {

@@ -14,9 +14,8 @@ import (
 	"kvca/router/fleet"
 )
 
-// TestGatewayShortOfCPUBlamesNoEngine lets each connect take 6 ms of which no two overlap,
-// as on a machine that has no more CPU time. 500 at once would take 3 s, and their
-// deadlines are 2 s.
+// Each dial takes 6 ms and no two overlap, as on a machine without spare CPU. 500 dials at once
+// would take 3 s, but their deadlines are 2 s.
 func TestGatewayShortOfCPUBlamesNoEngine(t *testing.T) {
 	longtest.SkipIfShort(t)
 	simtest.Test(t, func(t *testing.T) {
@@ -61,7 +60,7 @@ func TestGatewayShortOfCPUBlamesNoEngine(t *testing.T) {
 	})
 }
 
-// TestBackendsThatHangDelayNoOthers has more of them than there are turns.
+// More backends hang than probes may run at once.
 func TestBackendsThatHangDelayNoOthers(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inFleet(t, 2, PoolConfig{}, func(t *testing.T, f *testFleet) {

@@ -16,16 +16,16 @@ import (
 	"kvca/router/fleet"
 )
 
-// probedEngine is a busy vLLM, unless a test gives it other pages. It counts what it is asked.
+// probedEngine acts as a busy vLLM unless a test replaces its pages. It counts requests by path.
 type probedEngine struct {
 	mu       sync.Mutex
 	pages    map[string]func() (status int, body string) // by path; the status 0 never answers
-	key      string                                      // that /v1/models wants
+	key      string                                      // the API key that /v1/models requires
 	hits     map[string]int
 	began    time.Time
 	running  int
 	adapters []string
-	further  string // lines of its metrics
+	further  string // extra lines for its metrics
 }
 
 func newProbedEngine() *probedEngine {
@@ -78,7 +78,7 @@ func (e *probedEngine) set(change func()) {
 	change()
 }
 
-// rates lets 40 s pass, and returns the requests a second by path. The path "" has their sum.
+// rates waits 40 s, and returns the requests per second by path. The path "" has their sum.
 func (e *probedEngine) rates() map[string]float64 {
 	const seconds = 40
 	e.set(func() { clear(e.hits) })
@@ -97,7 +97,8 @@ func (e *probedEngine) rates() map[string]float64 {
 type probingNode struct {
 	*Backend
 	slots *fakeSlots
-	// frozen keeps its observations from the peers. cutOff makes its path lose all requests.
+	// frozen stops the node from sending observations to its peers. cutOff drops all its requests
+	// to the engine.
 	frozen, cutOff atomic.Bool
 }
 
@@ -105,7 +106,8 @@ func (n *probingNode) load() dialect.Load {
 	return n.Reported().Load
 }
 
-// probingCluster has its nodes in the backend's order.
+// probingCluster is a cluster that probes one engine. Its nodes are in the order in which they take
+// over the probing.
 type probingCluster struct {
 	t      *testing.T
 	engine *probedEngine
@@ -116,7 +118,7 @@ type probingCluster struct {
 func inProbingCluster(t *testing.T, size int, configure func(e *probedEngine, node int, c *Config), test func(c *probingCluster)) {
 	simtest.Test(t, func(t *testing.T) {
 		c := &probingCluster{t: t, engine: newProbedEngine()}
-		defer time.Sleep(time.Second) // for answers under way
+		defer time.Sleep(time.Second) // lets responses in flight finish
 		network := newNetwork()
 		var pools []*Pool
 		for i := range size {
@@ -148,7 +150,7 @@ func inProbingCluster(t *testing.T, size int, configure func(e *probedEngine, no
 			}, n.slots) // fails only with a Registerer
 			defer pool.Close()
 			pools = append(pools, pool)
-			time.Sleep(7 * time.Millisecond) // each has its own beat
+			time.Sleep(7 * time.Millisecond) // staggers the nodes' timers
 		}
 		for i, pool := range pools {
 			config := Config{ID: "e", URL: "http://e:80"}
@@ -165,7 +167,7 @@ func inProbingCluster(t *testing.T, size int, configure func(e *probedEngine, no
 	})
 }
 
-// await fails unless something becomes true of all these nodes within a time.
+// await fails unless holds becomes true for all given nodes within limit.
 func (c *probingCluster) await(what string, limit time.Duration, nodes []*probingNode, holds func(*probingNode) bool) {
 	c.t.Helper()
 	deadline := time.Now().Add(limit)
@@ -179,7 +181,8 @@ func (c *probingCluster) await(what string, limit time.Duration, nodes []*probin
 	}
 }
 
-// wantRates fails if the engine is asked more often than so many times a second. The path "" stands for all.
+// wantRates fails if the engine gets more requests per second than most allows for a path. The path
+// "" stands for all paths.
 func (c *probingCluster) wantRates(most map[string]float64) {
 	c.t.Helper()
 	rates := c.engine.rates()
@@ -191,7 +194,7 @@ func (c *probingCluster) wantRates(most map[string]float64) {
 	}
 }
 
-// wantGauge changes a gauge, and fails unless all nodes have it within a time.
+// wantGauge changes a gauge of the engine, and fails unless all nodes see the change within limit.
 func (c *probingCluster) wantGauge(limit time.Duration) {
 	c.t.Helper()
 	c.engine.set(func() { c.engine.running++ })

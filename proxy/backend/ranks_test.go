@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// addPages adds the backend "a", which has these paths, and returns the count of its scrapes.
+// addPages adds the backend "a", which serves these pages, and returns a counter of its scrapes.
 func (f *testFleet) addPages(t *testing.T, c Config, pages map[string]string) *atomic.Int64 {
 	scrapes := new(atomic.Int64)
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -105,7 +105,7 @@ func TestIdleLlamaIsNotScraped(t *testing.T) {
 	})
 }
 
-func TestStatusNamesTheEngine(t *testing.T) {
+func TestStatusReportsTheEngineType(t *testing.T) {
 	for _, c := range []struct{ card, metrics, want string }{
 		{`{"id":"m","owned_by":"vllm"}`, "", "vllm"},
 		{`{"id":"sglang/m:adapter","owned_by":"sglang"}`, vllm(1, 0, 0, 0), "sglang"},

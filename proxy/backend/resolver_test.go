@@ -11,7 +11,7 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// countingResolver is a resolver that knows all names and counts those that it is to forget.
+// countingResolver resolves all names, and counts how often each one is invalidated.
 type countingResolver struct {
 	mu        sync.Mutex
 	forgotten map[string]int

@@ -70,7 +70,7 @@ func TestAnEngineThatShowedAConnectorStaysGuarded(t *testing.T) {
 	}
 }
 
-func TestFaultsOfARoleAreAllNamed(t *testing.T) {
+func TestAllErrorsOfARoleAreReported(t *testing.T) {
 	err := Config{URL: "http://a", Role: "encode", KVTransfer: "nccl", BootstrapPort: 70000}.Validate()
 	for _, key := range []string{"role: ", "kv_transfer: ", "bootstrap_port: "} {
 		if err == nil || !strings.Contains(err.Error(), key) {
@@ -127,7 +127,7 @@ func TestLostTransfersPauseAPrefillEngine(t *testing.T) {
 		}
 		b := f.backend("a")
 		for i, step := range []struct {
-			transfers string // + arrives, - is lost
+			transfers string // + for a completed transfer, - for a lost one
 			wait      time.Duration
 			paused    bool
 		}{

@@ -17,7 +17,7 @@ import (
 	"kvca/router/fleet"
 )
 
-// script serves each connection of an address with the next of its acts.
+// script serves each new connection to an address with the next function of acts.
 func script(n *network, address string, acts ...func(net.Conn, *bufio.Reader)) (stop func()) {
 	d := n.listen(address)
 	go func() {
@@ -61,7 +61,8 @@ func hangUp(n int, seen *atomic.Int32) func(net.Conn, *bufio.Reader) {
 	}
 }
 
-// direct makes a backend whose watcher never gets in the way of the script.
+// direct adds the backend "x", and lets its first probes finish so that they do not disturb the
+// script.
 func direct(f *testFleet, address string, c Config) *Backend {
 	c.ID, c.URL = "x", "http://"+address+c.URL
 	f.add(c)
@@ -69,12 +70,12 @@ func direct(f *testFleet, address string, c Config) *Backend {
 	return f.backend("x")
 }
 
-// probed reserves the first connections for the watcher.
+// probedFirst reserves the first connection for the backend's health watcher.
 func probedFirst(acts ...func(net.Conn, *bufio.Reader)) []func(net.Conn, *bufio.Reader) {
 	return append([]func(net.Conn, *bufio.Reader){serve(1 << 20)}, acts...)
 }
 
-func TestStaleConnectionIsTriedAgainOnAFreshOneAndIsNoFailure(t *testing.T) {
+func TestStaleConnectionIsRetriedOnANewOneAndIsNotAFailure(t *testing.T) {
 	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		var seen atomic.Int32
 		stop := script(f.network, "x:80", probedFirst(hangUp(1, &seen), serve(9))...)
@@ -103,7 +104,7 @@ func TestBackendThatAlwaysHangsUpIsAskedTwiceAtMost(t *testing.T) {
 		if got := upstream.Classify(err, 0); got != upstream.BrokenConnection || seen.Load() != 2 {
 			t.Fatalf("failure %v (%v) after %d tries, want broken after 2", got, err, seen.Load())
 		}
-		// The connection was fresh: no second try.
+		// A failure on a new connection is not retried.
 		_, err = post(t.Context(), b)
 		if got := upstream.Classify(err, 0); got != upstream.BrokenConnection || seen.Load() != 3 {
 			t.Fatalf("failure %v (%v) after %d tries, want broken after 3", got, err, seen.Load())
@@ -111,8 +112,9 @@ func TestBackendThatAlwaysHangsUpIsAskedTwiceAtMost(t *testing.T) {
 	})
 }
 
-// An engine refuses a large body by its length, and closes without reading it.
-func TestAnAnswerThatComesBeforeTheWholeBodyIsTheAnswer(t *testing.T) {
+// An engine rejects a large body by its Content-Length, and closes the connection without reading
+// it.
+func TestResponseBeforeTheEndOfTheUploadIsReturned(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -226,13 +228,13 @@ func TestBodyIsNotReadAfterTheAnswerIsClosed(t *testing.T) {
 			t.Fatal(err)
 		}
 		_ = resp.Body.Close()
-		for i := range body { // the race detector looks on
+		for i := range body { // the race detector reports any concurrent read
 			body[i] = 'y'
 		}
 	})
 }
 
-func TestClientThatLeavesIsNoFailure(t *testing.T) {
+func TestClientDisconnectIsNotAFailure(t *testing.T) {
 	inFleet(t, 0, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		var closed atomic.Bool
 		mute := func(_ net.Conn, r *bufio.Reader) {

@@ -22,7 +22,7 @@ func TestScrapedFactsReachTheRouter(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.slots.setActive("a", 3)
 		f.engines["a"].set(func(e *engine) { e.metrics = vllm(1, 4, 6, 0) })
-		time.Sleep(2 * time.Minute) // it had none: asked again after a minute
+		time.Sleep(2 * time.Minute) // an engine without metrics is rechecked after a minute
 		facts := f.backend("a").Facts()
 		if facts.Bypass() != 7 || f.slots.cache("a") != [2]int{1600, 16} {
 			t.Fatalf("bypass %d, cache %v", facts.Bypass(), f.slots.cache("a"))
@@ -50,17 +50,18 @@ func TestCacheSmallerThanTheContextDoesNotReachTheRouter(t *testing.T) {
 	})
 }
 
-// watchBypass returns the values that a backend's bypass takes within d, in their order.
+// watchBypass returns the successive values of a backend's bypass count within d. The bypass is the
+// number of the engine's requests that did not come through the gateway.
 func (f *testFleet) watchBypass(id string, d time.Duration) (values []int64) {
 	for range d / (10 * time.Millisecond) {
 		values = append(values, f.backend(id).Facts().Bypass())
 		time.Sleep(10 * time.Millisecond)
 	}
-	synctest.Wait() // or the test's next step could overlap a scrape of the same instant
+	synctest.Wait() // otherwise the next step could overlap a scrape of the same instant
 	return slices.Compact(values)
 }
 
-func TestRequestsThatEndDuringAScrapeAreNoBypass(t *testing.T) {
+func TestRequestsThatEndDuringAScrapeAreNotBypassTraffic(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.slots.setActive("a", 8)
 		f.engines["a"].set(func(e *engine) { e.metrics = vllm(1, 10, 0, 0) })
@@ -77,7 +78,7 @@ func TestRequestsThatEndDuringAScrapeAreNoBypass(t *testing.T) {
 	})
 }
 
-func TestRequestThatBeginsAndEndsDuringAScrapeIsNoBypass(t *testing.T) {
+func TestRequestThatBeginsAndEndsDuringAScrapeIsNotBypassTraffic(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		f.engines["a"].set(func(e *engine) {
 			e.metrics = vllm(1, 1, 0, 0)
@@ -96,7 +97,7 @@ func sglangGauges(running int, usage float64) string {
 	return fmt.Sprintf("sglang:num_running_reqs %d\nsglang:num_queue_reqs 0\nsglang:token_usage %v\n", running, usage)
 }
 
-func TestEndedRequestsInLaggingGaugesAreNoBypass(t *testing.T) {
+func TestEndedRequestsInLaggingGaugesAreNotBypassTraffic(t *testing.T) {
 	inFleet(t, 1, PoolConfig{}, func(t *testing.T, f *testFleet) {
 		show := func(running int, usage float64) {
 			f.engines["a"].set(func(e *engine) { e.metrics = sglangGauges(running, usage) })
@@ -179,7 +180,7 @@ func TestStaleFactsAreDropped(t *testing.T) {
 	})
 }
 
-func TestRestartVoidsWhatWasLearned(t *testing.T) {
+func TestRestartInvalidatesTheLearnedCache(t *testing.T) {
 	cases := map[string]struct {
 		before, after string
 		outage        bool

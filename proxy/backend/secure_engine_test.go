@@ -20,10 +20,11 @@ import (
 	"kvca/router/fleet"
 )
 
-// followTime is after how long a changed file is in force, and the engine has been checked with it.
+// followTime is how long it takes until a changed file is loaded and the engine is checked with it.
 const followTime = 2*filewatch.Interval + 2*time.Second
 
-// secureEngine is an engine that may want a key and TLS, and its pool. Their network has buffers, which TLS needs.
+// secureEngine is an engine that may require a key and TLS, together with its pool. Their network
+// is buffered, which TLS needs.
 type secureEngine struct {
 	*Pool
 	t      *testing.T
@@ -33,13 +34,13 @@ type secureEngine struct {
 	server *http.Server
 
 	mu        sync.Mutex
-	keys      []string // that its paths under /v1 take; none for any
-	refusal   int      // the status for another key
-	guardsAll bool     // its other paths want a key too
+	keys      []string // accepted on paths under /v1; empty to accept any
+	refusal   int      // the status for a wrong key
+	guardsAll bool     // the other paths require a key too
 	busyUntil time.Time
 	onPost    http.HandlerFunc
 	posts     []string // the Authorization of each POST
-	refused   int      // requests of any method
+	refused   int      // rejected requests of any method
 }
 
 func withSecureEngine(t *testing.T, test func(*testing.T, *secureEngine)) {
@@ -110,7 +111,7 @@ func (l busyListener) Accept() (net.Conn, error) {
 	return conn, err
 }
 
-// start runs the engine at port 80, with TLS unless config is nil. It ends the one before.
+// start runs the engine on port 80, with TLS unless config is nil. It stops the previous server.
 func (e *secureEngine) start(config *tls.Config) {
 	if e.server != nil {
 		e.server.Close()
@@ -139,7 +140,7 @@ func (e *secureEngine) add(scheme string, c Config) *Backend {
 	return e.Get("e")
 }
 
-// wantPost sends a request, and compares its status and the keys with which it has reached the engine.
+// wantPost sends a request, and checks its status and the keys with which it reached the engine.
 func (e *secureEngine) wantPost(status int, keys ...string) {
 	e.t.Helper()
 	e.set(func() { e.posts = nil })

@@ -44,7 +44,7 @@ func TestNodesTakeTurnsAtTheirHealthChecks(t *testing.T) {
 	})
 }
 
-func TestUnstreamedRequestsAddFewProbes(t *testing.T) {
+func TestNonStreamingRequestsAddFewProbes(t *testing.T) {
 	for _, gap := range []time.Duration{3 * time.Second, 10 * time.Second, time.Minute} {
 		inProbingCluster(t, 64, nil, func(c *probingCluster) {
 			c.engine.set(func() { c.engine.pages["/v1/chat/completions"] = page(0, "") })
@@ -73,7 +73,7 @@ func TestUnstreamedRequestsAddFewProbes(t *testing.T) {
 	}
 }
 
-func TestAnswersStandInForANodesOwnHealthChecks(t *testing.T) {
+func TestResponsesReplaceANodesOwnHealthChecks(t *testing.T) {
 	inProbingCluster(t, 8, nil, func(c *probingCluster) {
 		var clients sync.WaitGroup
 		for _, n := range c.nodes {
@@ -113,7 +113,7 @@ func TestOneNodeReplacesAScraperThatIsLost(t *testing.T) {
 }
 
 func TestNodeFindsThatItAloneCannotReachAnEngine(t *testing.T) {
-	const twoChecks = 4700 * time.Millisecond // that time out
+	const twoChecks = 4700 * time.Millisecond // two checks that time out
 	for name, test := range map[string]struct {
 		size     int
 		asks     bool
@@ -145,14 +145,14 @@ func TestNodeFindsThatItAloneCannotReachAnEngine(t *testing.T) {
 	}
 }
 
-func TestAllOf64NodesFindAFailedEngineAsSoonAsOne(t *testing.T) {
+func TestAllOf64NodesDetectAFailedEngineAsFastAsOne(t *testing.T) {
 	for _, test := range []struct {
 		status int
 		limit  time.Duration
 	}{{503, 5 * time.Second}, {0, 7300 * time.Millisecond}} {
 		inProbingCluster(t, 64, nil, func(c *probingCluster) {
 			for _, n := range c.nodes {
-				n.ReportBegin() // excuses no check after the next
+				n.ReportBegin() // a response excuses only the next failed check
 			}
 			time.Sleep(2500 * time.Millisecond)
 			c.engine.set(func() { c.engine.pages["/health"] = page(test.status, "") })
@@ -233,7 +233,7 @@ func TestAllNodesFindARestartByTheirOwnScrape(t *testing.T) {
 	}
 }
 
-// tell hands a node a reading each second, as from a peer.
+// tell gives the node the scrape s once a second, as if from a peer.
 func (n *probingNode) tell(times int, s observation.Scrape) {
 	o := observation.Observation{Kind: observation.Metrics, Address: n.addressHash(), Next: time.Second, Scrape: s}
 	for range times {
@@ -242,7 +242,7 @@ func (n *probingNode) tell(times int, s observation.Scrape) {
 	}
 }
 
-func TestPeersReadingShowsNoRestartSleepOrFailure(t *testing.T) {
+func TestPeersScrapeCannotTriggerARestartSleepOrFailure(t *testing.T) {
 	for name, s := range map[string]observation.Scrape{
 		"overtaken":  {Status: 200, Load: dialect.Load{Known: true, Work: 1}},
 		"asleep":     {Status: 200, Load: dialect.Load{Known: true, Work: 1e9, Counters: dialect.Counters{Generated: 1e9}, Asleep: true}},
@@ -262,7 +262,7 @@ func TestPeersReadingShowsNoRestartSleepOrFailure(t *testing.T) {
 	}
 }
 
-func TestPeerThatReachesAnotherAPIProcessShowsNoRestart(t *testing.T) {
+func TestPeerThatReachesAnotherAPIProcessCausesNoFalseRestart(t *testing.T) {
 	inProbingCluster(t, 1, func(e *probedEngine, _ int, _ *Config) { e.further = "process_start_time_seconds 1000\n" }, func(c *probingCluster) {
 		c.nodes[0].tell(5, observation.Scrape{Status: 200, Load: dialect.Load{Known: true, Running: 8, Start: 1002}})
 		c.wantVoids(0)
@@ -272,7 +272,7 @@ func TestPeerThatReachesAnotherAPIProcessShowsNoRestart(t *testing.T) {
 	})
 }
 
-func TestBypassCountsTheSendersBookingsAndReadingsKeepTheirDistance(t *testing.T) {
+func TestBypassUsesTheSendersReservationsAndScrapesAreRateLimited(t *testing.T) {
 	inProbingCluster(t, 1, func(e *probedEngine, _ int, _ *Config) { e.began = time.Now().Add(time.Hour) }, func(c *probingCluster) {
 		n := c.nodes[0]
 		s := observation.Scrape{Status: 200, Booked: 6, Load: dialect.Load{Known: true, Running: 8}}
@@ -329,7 +329,8 @@ func TestOllamasLoadedModelsReachAllNodes(t *testing.T) {
 	inProbingCluster(t, 16, ollama, func(c *probingCluster) {
 		c.engine.set(func() { loaded = append(loaded, `{"name":"b:latest"}`) })
 		c.await("the second model", 6600*time.Millisecond, c.nodes, hasLoaded(2))
-		time.Sleep(noMetricsRetry + 10*time.Second) // each node reads a changed list, and several ask for the metrics a second time
+		// Each node reads the changed model list, and several scrape the metrics a second time.
+		time.Sleep(noMetricsRetry + 10*time.Second)
 		c.wantRates(map[string]float64{"/api/ps": 0.25, "/metrics": 0.1})
 		if err := c.nodes[15].pool.Change(Config{ID: "e", URL: "http://e:80", Models: []string{"a"}}); err != nil {
 			c.t.Fatal(err)
@@ -373,11 +374,11 @@ func TestNodeFindsThatOnlyItsKeyIsRefused(t *testing.T) {
 	})
 }
 
-func TestSuspicionAndARefusedModelNeedANodesOwnReadings(t *testing.T) {
+func TestSuspectedHangAndMissingModelNeedTheNodesOwnProbes(t *testing.T) {
 	inProbingCluster(t, 1, nil, func(c *probingCluster) {
 		n := c.nodes[0]
 		ahead := observation.Scrape{Status: 200, Load: dialect.Load{Known: true, Work: 1e9, Counters: dialect.Counters{Generated: 1e9}}}
-		n.inbox.suspected.Store(true) // Suspect, before its wake has reached the watcher
+		n.inbox.suspected.Store(true) // like Suspect, before the watcher has woken up
 		c.engine.set(func() { clear(c.engine.hits) })
 		for range 4 {
 			go n.tell(1, ahead)
@@ -411,7 +412,7 @@ func TestAllNodesFindTheEndOfAPause(t *testing.T) {
 	})
 }
 
-func TestPeersGoodChecksDoNotOutweighANodesOwnDoubts(t *testing.T) {
+func TestPeersGoodChecksDoNotOverrideANodesOwnSignsOfFailure(t *testing.T) {
 	for name, doubt := range map[string]func(*probingNode){
 		"a hint":           func(n *probingNode) { n.pool.Probe("e") },
 		"a failed request": func(n *probingNode) { n.ReportEnd(upstream.BadStatus, Origin{Prompt: 1}, nil) },
@@ -428,7 +429,7 @@ func TestPeersGoodChecksDoNotOutweighANodesOwnDoubts(t *testing.T) {
 	}
 }
 
-func TestPeersGoodChecksKeepNoRequestWaitingOnALostPath(t *testing.T) {
+func TestRequestOnABrokenNetworkPathFailsDespitePeersGoodChecks(t *testing.T) {
 	inProbingCluster(t, 2, nil, func(c *probingCluster) {
 		n := c.nodes[1]
 		n.cutOff.Store(true)
@@ -440,7 +441,7 @@ func TestPeersGoodChecksKeepNoRequestWaitingOnALostPath(t *testing.T) {
 	})
 }
 
-func TestHungSchedulerIsJudgedWithEachOfAPeersReadings(t *testing.T) {
+func TestHungSchedulerIsCheckedOnEachScrapeFromAPeer(t *testing.T) {
 	inProbingCluster(t, 64, nil, func(c *probingCluster) {
 		c.engine.set(func() {
 			c.engine.pages["/metrics"] = page(c.engine.metrics())
@@ -454,7 +455,7 @@ func TestHungSchedulerIsJudgedWithEachOfAPeersReadings(t *testing.T) {
 	})
 }
 
-func TestTestRequestFromBeforeTheLastProgressDelaysNoVerdict(t *testing.T) {
+func TestOutdatedTestRequestDoesNotDelayHangDetection(t *testing.T) {
 	inProbingCluster(t, 3, nil, func(c *probingCluster) {
 		c.engine.set(func() {
 			c.engine.pages["/metrics"] = page(c.engine.metrics())

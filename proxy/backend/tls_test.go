@@ -12,7 +12,7 @@ import (
 	"kvca/proxy/backend/upstream"
 )
 
-// trusting returns the settings of a backend whose certificate comes from an authority.
+// trusting returns the configuration of a backend that trusts the given CA.
 func trusting(t *testing.T, engines *simtest.Authority) Config {
 	return Config{CAFile: simtest.WriteFile(t, "ca.pem", engines.PEM)}
 }
@@ -23,7 +23,7 @@ func withClientCertificate(t *testing.T, c Config, clients *simtest.Authority) C
 	return c
 }
 
-func TestRenewedAuthorityIsInForceOnOpenConnectionsToo(t *testing.T) {
+func TestRenewedCAAppliesToOpenConnectionsToo(t *testing.T) {
 	withSecureEngine(t, func(t *testing.T, e *secureEngine) {
 		old, renewed := simtest.NewAuthority(t, "old"), simtest.NewAuthority(t, "new")
 		e.start(old.ServerTLS(t, e.ip()))
@@ -71,7 +71,7 @@ func TestRenewedClientCertificateIsSentOnceItHasItsKey(t *testing.T) {
 	})
 }
 
-func TestStatusAndRequestsNameARefusedClientCertificate(t *testing.T) {
+func TestStatusAndRequestsReportARejectedClientCertificate(t *testing.T) {
 	const missing, untrusted, expired = "set client_cert_file and client_key_file", "reject the client certificate", "expired on 2000-01-02"
 	for name, protocol := range map[string]func(*tls.Config){
 		"TLS 1.2": func(c *tls.Config) { c.MaxVersion = tls.VersionTLS12 },
@@ -104,7 +104,7 @@ func TestStatusAndRequestsNameARefusedClientCertificate(t *testing.T) {
 	}
 }
 
-func TestStatusNamesAMissingClientCertificateBehindNginx(t *testing.T) {
+func TestStatusReportsAMissingClientCertificateBehindNginx(t *testing.T) {
 	withSecureEngine(t, func(t *testing.T, e *secureEngine) {
 		authority := simtest.NewAuthority(t, "all")
 		server := authority.ServerTLS(t, e.ip())
@@ -117,7 +117,7 @@ func TestStatusNamesAMissingClientCertificateBehindNginx(t *testing.T) {
 	})
 }
 
-func TestCrashIsNoRefusedCertificate(t *testing.T) {
+func TestCrashIsNotMistakenForARejectedCertificate(t *testing.T) {
 	for sign, c := range map[string]struct {
 		version              uint16
 		noTickets, hasServed bool
@@ -150,7 +150,7 @@ func TestCrashIsNoRefusedCertificate(t *testing.T) {
 	}
 }
 
-func TestEngineThatFreezesInAHandshakeHasRefusedNoCertificate(t *testing.T) {
+func TestFrozenHandshakeIsNotMistakenForARejectedCertificate(t *testing.T) {
 	withSecureEngine(t, func(t *testing.T, e *secureEngine) {
 		authority := simtest.NewAuthority(t, "all")
 		server := authority.ServerTLS(t, e.ip(), authority)
@@ -183,7 +183,7 @@ func TestHandshakeWaitsForABusyEngineUntilLostAfter(t *testing.T) {
 	}
 }
 
-func TestProbesLateHandshakeIsExcusedWhileTheEngineServes(t *testing.T) {
+func TestSlowProbeHandshakeIsToleratedWhileTheEngineServes(t *testing.T) {
 	withSecureEngine(t, func(t *testing.T, e *secureEngine) {
 		authority := simtest.NewAuthority(t, "all")
 		e.start(authority.ServerTLS(t, e.ip()))

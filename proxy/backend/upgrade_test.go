@@ -13,7 +13,7 @@ import (
 	"kvca/proxy/backend/upstream"
 )
 
-// socketOver accepts a WebSocket and sends back what comes, up to the end of it.
+// socketOver accepts a WebSocket, and echoes its input until EOF.
 func socketOver(w http.ResponseWriter, r *http.Request) {
 	if r.Header.Get("Upgrade") == "" {
 		return // a probe
@@ -23,12 +23,12 @@ func socketOver(w http.ResponseWriter, r *http.Request) {
 		panic(err)
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(20 * time.Second)) // a test that hangs
+	conn.SetDeadline(time.Now().Add(20 * time.Second)) // only reached if the test hangs
 	fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nX-Target: %s\r\n\r\n", r.RequestURI)
 	io.Copy(conn, rw.Reader)
 }
 
-// A backend that offers HTTP/2 is asked by HTTP/1.1 all the same.
+// A WebSocket uses HTTP/1.1 even if the backend offers HTTP/2.
 func TestWebSocketsAreOpenedOverEitherScheme(t *testing.T) {
 	for name, start := range map[string]func(*httptest.Server){
 		"http": func(s *httptest.Server) { s.Start() },
@@ -90,7 +90,7 @@ func TestARefusedWebSocketIsAnOrdinaryAnswer(t *testing.T) {
 	}
 }
 
-func TestHTTP2AloneHasNoWebSockets(t *testing.T) {
+func TestHTTP2OnlyBackendHasNoWebSockets(t *testing.T) {
 	s := httptest.NewUnstartedServer(http.HandlerFunc(socketOver))
 	s.Config.Protocols = new(http.Protocols)
 	s.Config.Protocols.SetUnencryptedHTTP2(true)

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// conversation is a chat of about n bytes: text with line ends and quotes in it.
+// conversation returns a chat of about n bytes, whose text has newlines and quotes.
 func conversation(n int) []byte {
 	type message struct {
 		Role    string `json:"role"`
@@ -52,7 +52,7 @@ func BenchmarkApply(b *testing.B) {
 	}
 }
 
-func TestABodyThatStaysAsItIsCostsNoMemory(t *testing.T) {
+func TestUnchangedBodyAllocatesNothing(t *testing.T) {
 	body := conversation(32 << 10)
 	r := &Rules{Strip: SteeringFields(), Refuse: SteeringFields()}
 	if n := testing.AllocsPerRun(10, func() {
@@ -64,7 +64,7 @@ func TestABodyThatStaysAsItIsCostsNoMemory(t *testing.T) {
 	}
 }
 
-// BenchmarkDraft removes a member and adds a salt within the body's own buffer, as a tenant's request has it.
+// BenchmarkDraft removes a field and adds a salt in place, as for a tenant's request.
 func BenchmarkDraft(b *testing.B) {
 	body := append([]byte(`{"priority":1,`), conversation(400 << 10)[1:]...)
 	rules, buffer := someRules()[1], make([]byte, 0, len(body)+SpareBytes)

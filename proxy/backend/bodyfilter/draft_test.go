@@ -14,7 +14,7 @@ import (
 	"kvca/state/cbr"
 )
 
-func TestEditsInOneGoEqualEditsOneByOne(t *testing.T) {
+func TestBatchedEditsEqualSequentialEdits(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const body = "abcdefghijklmnopqrstuvwxyz"
 		buffer := append(make([]byte, 0, len(body)+rapid.IntRange(0, 20).Draw(t, "room")), body...)
@@ -40,7 +40,8 @@ func TestEditsInOneGoEqualEditsOneByOne(t *testing.T) {
 	})
 }
 
-// drawBody returns an object with long and short values, in which names repeat and are spelled in several ways.
+// drawBody returns an object with long and short values, in which names repeat and are spelled in
+// several ways.
 func drawBody(t *rapid.T) string {
 	names := []string{
 		"model", "messages", "system", "tools", "priority", "PRIORITY", `pri\u006frity`, "lora_id", "nvext", "cache_salt", `Cache\u005fsalt`, "a",
@@ -67,14 +68,15 @@ func someRules() []*Rules {
 	return []*Rules{nil, &tenant, {Strip: []string{"system", "a"}}, {Set: []Member{{Name: "priority", Value: "1", Raw: true}}}}
 }
 
-// longValuesOf returns what the encoder notes of a body, with or without a model.
+// longValuesOf returns the long values that the encoder finds in a body, with or without a model.
 func longValuesOf(body []byte) cbr.LongValues {
 	var e cbr.Encoder
 	_, _ = e.Encode(cbr.Chat, body, nil, io.Discard)
 	return e.LongValues()
 }
 
-// The plain way knows no long values, and copies the body for the rules and again for the lines.
+// The reference implementation ignores long values. It copies the body once to apply the rules, and
+// again to drop system lines.
 func TestLongValuesAndEditsInPlaceChangeNoResult(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		plain := []byte(drawBody(t))
@@ -106,7 +108,7 @@ func TestLongValuesAreNotReadAgainAfterEdits(t *testing.T) {
 	}
 	d.DropSystemLines([]string{"Time:"})
 	d.Write()
-	d.Data[bytes.IndexByte(d.Data, '#')] = '"' // which would stop a reader
+	d.Data[bytes.IndexByte(d.Data, '#')] = '"' // a parser that read this value again would fail
 	if found, err := d.Find("n"); err != nil || len(found) != 1 {
 		t.Errorf("%s: found %q, %v", d.Data, found, err)
 	}

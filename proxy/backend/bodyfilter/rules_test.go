@@ -19,7 +19,7 @@ import (
 	"kvca/state/cbr"
 )
 
-// listedBy are the names that the list of a function's documentation has.
+// listedBy returns the names in the list in a function's doc comment.
 func listedBy(t *testing.T, function string) (names []string) {
 	t.Helper()
 	file, err := parser.ParseFile(token.NewFileSet(), "steering.go", nil, parser.ParseComments)
@@ -41,14 +41,14 @@ func listedBy(t *testing.T, function string) (names []string) {
 	return names
 }
 
-// Operators read the documentation, the gateway goes by the lists.
-func TestDocumentationListsWhatIsTakenAway(t *testing.T) {
+// The gateway uses the list in the code, so the documentation that operators read must match it.
+func TestDocumentationListsTheStrippedHeaders(t *testing.T) {
 	if got := listedBy(t, "StripHeaders"); !slices.Equal(got, steeringHeaders) {
 		t.Errorf("StripHeaders lists %q, want %q", got, steeringHeaders)
 	}
 }
 
-func TestMembersAreEditedAndNothingElse(t *testing.T) {
+func TestOnlyTheMatchingFieldsAreEdited(t *testing.T) {
 	strip := []string{"nvext", "bootstrap_*"}
 	for _, c := range []struct{ name, salt, body, want string }{
 		{"nothing to do", "", `{"model":"m", "x":{"nvext":1}}`, `{"model":"m", "x":{"nvext":1}}`},
@@ -93,7 +93,7 @@ func TestMembersAreEditedAndNothingElse(t *testing.T) {
 	}
 }
 
-func TestAMemberIsRefusedByItsRule(t *testing.T) {
+func TestFieldIsRejectedByItsRule(t *testing.T) {
 	r := &Rules{Strip: []string{"nvext", "input_ids"}, Refuse: []string{"input_ids", "bootstrap_*"}}
 	for body, want := range map[string]string{
 		`{"nvext":1,"input_ids":[1]}`:  "input_ids",
@@ -107,9 +107,9 @@ func TestAMemberIsRefusedByItsRule(t *testing.T) {
 	}
 }
 
-// What two parsers might read in two ways carries nothing past the rules.
-func TestWhatCanBeReadInTwoWaysIsAnError(t *testing.T) {
-	utf16 := func(s string, at int) string { // at: where the letter stands in its pair
+// JSON that two parsers could read differently must not smuggle a field past the rules.
+func TestAmbiguousJSONIsAnError(t *testing.T) {
+	utf16 := func(s string, at int) string { // at is the letter's index in each byte pair
 		var b strings.Builder
 		for i := range len(s) {
 			pair := [2]byte{}
@@ -178,7 +178,7 @@ func TestDepthIsBounded(t *testing.T) {
 	}
 }
 
-func TestWithoutRulesABodyIsNotLookedAt(t *testing.T) {
+func TestBodyIsNotParsedWithoutRules(t *testing.T) {
 	for _, r := range []*Rules{nil, {}} {
 		if out, _, err := r.Apply([]byte(`{"a`)); string(out) != `{"a` || err != nil {
 			t.Errorf("%s, %v", out, err)
@@ -186,7 +186,7 @@ func TestWithoutRulesABodyIsNotLookedAt(t *testing.T) {
 	}
 }
 
-func TestHeadersThatSteerAreTakenAway(t *testing.T) {
+func TestSteeringHeadersAreStripped(t *testing.T) {
 	h := http.Header{}
 	for _, name := range []string{
 		"X-Data-Parallel-Rank", "x-data-parallel-host-port", "x-prefiller-host-port", "x-prefill-instance-id", "x-encoder-hosts-ports",
@@ -210,7 +210,7 @@ func steered(name string, fields []string) bool {
 	return false
 }
 
-// topLevel reads an object with the standard library, nil if it is none.
+// topLevel parses a JSON object with the standard library. It returns nil if body is not an object.
 func topLevel(body []byte) map[string]any {
 	d := json.NewDecoder(bytes.NewReader(body))
 	d.UseNumber()
@@ -221,7 +221,7 @@ func topLevel(body []byte) map[string]any {
 	return object
 }
 
-// check holds an edit against what the standard library makes of the same body.
+// check compares an edited body with the standard library's reading of the same body.
 func check(t interface {
 	Errorf(format string, args ...any)
 }, body []byte,
@@ -241,7 +241,8 @@ func check(t interface {
 			t.Errorf("%q: %v", body, err)
 		}
 		return
-	case object == nil: // whatever it is, it must carry nothing to who reads it as an object
+	// Even for an invalid body, the output must not parse as an object with a steering field.
+	case object == nil:
 		for name := range topLevel(out) {
 			if steered(name, fields) {
 				t.Errorf("%q became %q", body, out)
@@ -277,7 +278,7 @@ func FuzzApply(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte) { check(t, body) })
 }
 
-func TestEditsAreThoseOfAnObject(t *testing.T) {
+func TestEditsAgreeWithTheStandardLibrary(t *testing.T) {
 	names := append(SteeringFields(), "model", "messages", "cache_salt", "Cache_Salt", "BOOTSTRAP_X", "bootstrap_room", "", "é", `q"\`)
 	values := []string{`1`, `-1.5e3`, `"text \" \\ \u00e9 }],"`, `[]`, `{}`, `[{"nvext":[1,"]"]}]`, `null`, `true`, `{"cache_salt":"x","a":{"b":1}}`}
 	spaces := []string{"", "", " ", "\n\t "}
@@ -301,7 +302,7 @@ func TestEditsAreThoseOfAnObject(t *testing.T) {
 	})
 }
 
-func TestRulesReachObjectsBehindNumbersInAList(t *testing.T) {
+func TestRulesReachObjectsAfterNumbersInAList(t *testing.T) {
 	r := &Rules{Within: []Within{{"*", &Rules{Strip: []string{"x"}}}}}
 	out, _, err := r.Apply([]byte(`{"a":[10,20,30,40,{"x":1}],"b":[[1,2],[3,null,{"x":1}]],"c":[1, 2]}`))
 	if want := `{"a":[10,20,30,40,{}],"b":[[1,2],[3,null,{}]],"c":[1, 2]}`; string(out) != want {

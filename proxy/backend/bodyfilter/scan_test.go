@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestMembersAreFoundAsAnyParserMayReadThem(t *testing.T) {
+func TestFieldsAreFoundInAnySpellingThatParsersAccept(t *testing.T) {
 	for body, want := range map[string]int{
 		`{"model":"a"}`:                          1,
 		` { "x" : {"model":1}, "model" : "a" } `: 1,
@@ -30,7 +30,7 @@ func TestMembersAreFoundAsAnyParserMayReadThem(t *testing.T) {
 	}
 }
 
-func TestValuesAreFoundAsTheyStand(t *testing.T) {
+func TestFindReturnsRawValues(t *testing.T) {
 	found, err := Find([]byte(`{"a" : "x" , "b":[1, {"a":2}],"A":{"c":"}"} }`), "a")
 	if err != nil || len(found) != 2 || string(found[0]) != `"x"` || string(found[1]) != `{"c":"}"}` {
 		t.Errorf("%q %v", found, err)

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// What stands between « and » is to be dropped.
+// The text between « and » must be dropped.
 var systemLineCases = []string{
 	`{"system":"a\n«  Time: 9\r\n»b\n«Time: 10»"}`,
 	`{ "system" : [ {"text":"«Time: 9»"} , {"text":"a\u000A«\u0054ime: \ud800\n»\u00e9"} ] }`,

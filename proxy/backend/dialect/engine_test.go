@@ -11,8 +11,8 @@ import (
 // engineData is testdata/NAME/engine.json.
 type engineData struct {
 	Pages   map[string]json.RawMessage // by path
-	Metrics map[string]string          // the file for the path of its metrics
-	// Errors have names that begin with what they mean: see meaning.
+	Metrics map[string]string          // metrics path to file name
+	// The name of each error begins with its expected cause. See the function meaning.
 	Errors map[string]struct {
 		Status int
 		Body   string
@@ -23,7 +23,7 @@ type engineData struct {
 	}
 }
 
-// engineFacts is what a backend learns from an engine's answers.
+// engineFacts is what the gateway learns from an engine's responses.
 type engineFacts struct {
 	Model         string // the last one listed
 	Context       int64  // of that model, in tokens
@@ -116,7 +116,7 @@ func TestEachEnginesErrorsAreUnderstood(t *testing.T) {
 	})
 }
 
-func TestServersThatLoadOnDemandTellTheirLoadedModels(t *testing.T) {
+func TestServersThatLoadOnDemandReportTheirLoadedModels(t *testing.T) {
 	const swap, studio = `{"id":"a","owned_by":"llama-swap"}`, `{"id":"a","owned_by":"organization_owner"}`
 	for _, c := range []struct{ card, path, page, want string }{
 		{`{"id":"a","owned_by":"llama-swap","status":{"value":"loaded"}}`, "", "", "{[a] engine}"},

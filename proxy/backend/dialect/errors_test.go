@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// The texts are from vLLM 0.32 for a rank that it lacks. Only the start of the message and the code
-// are varied.
+// The messages are vLLM 0.32's errors for a missing rank. Only the start of the message and the
+// code vary.
 func TestVLLMsErrorEventsHaveTheirCause(t *testing.T) {
 	const ofMessages = `{"type":"internal_error","message":"2 validation errors for ChatCompletionStreamResponse\nmodel\n  Field required ` +
 		`[type=missing, input_value={'error': {'message': '%s...am': None, 'code': %d}}, input_type=dict]"}`
@@ -24,15 +24,16 @@ func TestVLLMsErrorEventsHaveTheirCause(t *testing.T) {
 	}
 }
 
-// Such a request can't be split. It must not open the breaker of an engine that serves its pairs well.
-func TestSGLangsRefusalOfAWholeRequestIsNoFailureOfTheEngine(t *testing.T) {
+// An unsplit request fails on a disaggregated SGLang. That must not open the circuit breaker of an
+// engine that serves split requests well.
+func TestSGLangsRejectionOfAnUnsplitRequestIsNotAnEngineFailure(t *testing.T) {
 	const event = `{"code":"server_error","message":"Invalid request: Disaggregated request received without bootstrap room id"}`
 	if got := ParseEventCause(0, []byte(event)); got != BadRequest {
 		t.Errorf("cause %d, want %d", got, BadRequest)
 	}
 }
 
-func TestOllamasRefusalOfALongMessageIsOneForLength(t *testing.T) {
+func TestOllamasRejectionOfALongMessageIsALengthError(t *testing.T) {
 	const body = `{"type":"error","error":{"type":"invalid_request_error","message":"prompt is too long"}}`
 	if _, got := Ollama.ReadError(400, []byte(body)); got != TooLong {
 		t.Errorf("cause %d, want %d", got, TooLong)

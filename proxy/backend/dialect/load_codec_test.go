@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// fullLoad has a different value in every field, so that one which the encoding lacks or mixes up fails a test.
+// fullLoad returns a Load with a different value in every field, so that a test fails if the
+// encoding omits or swaps one.
 func fullLoad(t testing.TB) Load {
 	load := Load{Dialect: vllm, LoRA: []string{"a", "b"}, RankRequests: RankValues{2: 0, 3: 7}, RankSteps: RankValues{2: 90.5, 3: 0}, Connector: NIXLConnector, SaltlessStore: HF3FS, isCacheDerived: true}
 	n := 0
@@ -41,7 +42,7 @@ func TestEveryFieldOfALoadSurvivesItsEncoding(t *testing.T) {
 	}
 }
 
-func TestReadLoadRefusesWhatIsCutOffOrOutOfBounds(t *testing.T) {
+func TestReadLoadRejectsTruncatedOrOutOfRangeInput(t *testing.T) {
 	load := fullLoad(t)
 	whole := AppendLoad(nil, &load)
 	for n := range whole {

@@ -43,8 +43,8 @@ func TestEveryEnginesMetricsAreRead(t *testing.T) {
 	}
 }
 
-// SGLang's processes of a tensor- or pipeline-parallel group tell each of the same tokens and
-// requests. With priorities there are samples for each one beside their total.
+// All SGLang processes of a tensor- or pipeline-parallel group report the same tokens and requests.
+// With priorities, there is a sample for each priority in addition to the total.
 func TestSGLangsRanksAreCountedOnce(t *testing.T) {
 	var text strings.Builder
 	for _, rank := range []string{"0", "1"} {
@@ -67,7 +67,7 @@ func parseMetrics(text []byte) Load {
 	return p.Load()
 }
 
-// adapterSeries returns what vLLM keeps of so many lists of adapters.
+// adapterSeries returns the metric series that vLLM keeps for n different adapter lists.
 func adapterSeries(n int) (page []byte) {
 	for i := range n {
 		page = fmt.Appendf(page, "vllm:lora_requests_info{max_lora=\"8\",running_lora_adapters=\"%s,last-%d\",waiting_lora_adapters=\"\"} %d\n",
@@ -110,7 +110,7 @@ func capture(t testing.TB, name string) []byte {
 	return text
 }
 
-// oracle sums a family as the client library reads it.
+// oracle sums a metric family with the Prometheus client library's parser.
 func oracle(t testing.TB, text []byte, names ...string) float64 {
 	t.Helper()
 	parser := expfmt.NewTextParser(model.UTF8Validation)
@@ -229,7 +229,7 @@ sglang:cached_tokens_total{cache_source="host"} 20`: {Prompt: 100, Queries: 100,
 	}
 }
 
-func TestOnlyWaitsForASlotCount(t *testing.T) {
+func TestOnlyRequestsWaitingForASlotAreCounted(t *testing.T) {
 	type reading struct{ deferred, prompt, hits, generated, first, usage float64 }
 	parse := func(r reading) Load {
 		return parseMetrics(fmt.Appendf(nil, `vllm:num_requests_running 4
@@ -269,7 +269,7 @@ vllm:cache_config_info{block_size="16",num_gpu_blocks="10000"} 1
 	}
 }
 
-func TestRoomHasTheUncachedPrefillOfVLLMAndSGLang(t *testing.T) {
+func TestEngineMetricsHaveTheUncachedPrefillOfVLLMAndSGLang(t *testing.T) {
 	want := fleet.EngineMetrics{Known: true, Running: 4, Waiting: 2, PromptsFillSteps: true, ComputedTokens: 8000, CountsPrefill: true}
 	for _, page := range []string{
 		`vllm:num_requests_running 4
@@ -293,14 +293,14 @@ sglang:realtime_tokens_total{mode="decode",tp_rank="0"} %[4]d`,
 	}
 }
 
-func TestSingleBlockIsNoCache(t *testing.T) {
+func TestSingleBlockIsNotACache(t *testing.T) {
 	load := parseMetrics([]byte(`vllm:cache_config_info{block_size="16",num_gpu_blocks="1",kv_cache_size_tokens="None"} 1`))
 	if load.CacheTokens != 0 {
 		t.Errorf("the cache has %d tokens", load.CacheTokens)
 	}
 }
 
-func TestVLLMTellsTheSizeOfItsTier(t *testing.T) {
+func TestVLLMReportsItsOffloadedCacheSize(t *testing.T) {
 	const twoRanks = `vllm:cache_config_info{block_size="16",engine="0",kv_cache_size_tokens="8000",num_gpu_blocks="2000"} 1
 vllm:cache_config_info{block_size="16",engine="1",kv_cache_size_tokens="8000",num_gpu_blocks="2000"} 1
 `

@@ -6,14 +6,15 @@ import (
 )
 
 func TestNamesOfOneModelHaveOneMainName(t *testing.T) {
-	// Engines are parted by "|", and a card is NAME:ROOT or NAME:ROOT:PARENT. Each row wants the main names of a, b and c.
+	// "|" separates engines, and a model card is NAME:ROOT or NAME:ROOT:PARENT. Each row has the
+	// expected main names of a, b and c.
 	for fleet, want := range map[string]string{
 		"b:x a:x c:y":           "bbc",
 		"a:x b:x | b:x a:x":     "aac",
 		"a:x b:x | a:y b:y":     "aac", // new weights are rolled out
-		"b:x a:x | a:x":         "aac", // or a new name
+		"b:x a:x | a:x":         "aac", // a new name is rolled out
 		"a:x b:x | c:x b:x a:x": "aaa",
-		"a:x | b:x":             "abc", // containers mount any model at one path
+		"a:x | b:x":             "abc", // containers mount different models at one path
 		"c:x a:x | c:y b:y":     "abc",
 		"a:x b:x:a c:x:a":       "abc",
 		"a: b:":                 "abc",

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestSGLangsSlotsAreThoseOfAllRanks(t *testing.T) {
+func TestSGLangsSlotsAreSummedOverAllRanks(t *testing.T) {
 	for page, want := range map[string]int{
 		`{"dp_size":2,"internal_states":[{"effective_max_running_requests_per_dp":48}]}`: 96,
 		`{"dp_size":1,"internal_states":[{}]}`:                                           0,

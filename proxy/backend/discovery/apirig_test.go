@@ -24,8 +24,8 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// fakeAPI is an API server, as far as slices of one namespace go: TLS, tokens, pages,
-// watches with bookmarks, versions that are forgotten.
+// fakeAPI is a Kubernetes API server for the EndpointSlices of one namespace. It supports TLS,
+// tokens, pagination, watches with bookmarks, and expired resource versions.
 type fakeAPI struct {
 	folder   string
 	listener *listener
@@ -33,20 +33,22 @@ type fakeAPI struct {
 
 	pods     string // the list of labelled pods; "" forbids it
 	podLists atomic.Int32
-	podsFail atomic.Bool            // lists of pods get 500
-	pool     atomic.Pointer[string] // the spec of the InferencePool llama, "" once it is deleted; items are its pods then
+	podsFail atomic.Bool // lists of pods get 500
+	// pool is the spec of the InferencePool "llama", or "" once it is deleted. If pool is set,
+	// items holds its pods.
+	pool atomic.Pointer[string]
 
 	mu       sync.Mutex
 	token    string
 	version  int
-	oldest   int // versions before are gone
+	oldest   int // earlier versions have expired
 	items    map[string]string
 	history  []change
 	wake     chan struct{} // closed and replaced at each change
-	ended    chan struct{} // closed to end the watches there are
-	status   int           // of every answer; 0 for what is right
-	page     int           // items a page
-	requests []string      // path and query of each
+	ended    chan struct{} // closed to end the open watches
+	status   int           // overrides the status of every response, unless 0
+	page     int           // items per page
+	requests []string      // the path and query of each request
 	garbage  string        // sent in a watch
 }
 
@@ -55,7 +57,7 @@ type change struct {
 	text    string
 }
 
-// inAPI runs a test beside an API server in a bubble.
+// inAPI runs a test in virtual time with a fake API server.
 func inAPI(t *testing.T, test func(t *testing.T, a *fakeAPI)) {
 	t.Helper()
 	folder := t.TempDir()
@@ -69,7 +71,7 @@ func inAPI(t *testing.T, test func(t *testing.T, a *fakeAPI)) {
 		a.server.Listener.Close()
 		a.server.Listener = a.listener
 		a.server.StartTLS()
-		t.Cleanup(a.server.Close) // after what follow runs has ended
+		t.Cleanup(a.server.Close) // runs after the sources started by follow have ended
 		a.write(t, "token", "first\n")
 		a.write(t, "namespace", "models")
 		a.write(t, "ca.crt", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: a.server.Certificate().Raw})))
@@ -115,7 +117,7 @@ func (a *fakeAPI) set(name, text string) {
 	a.say(kind, text)
 }
 
-// withVersion puts another version into a slice.
+// withVersion replaces the resource version of an EndpointSlice.
 func withVersion(text string, version int) string {
 	var object map[string]any
 	if err := json.Unmarshal([]byte(text), &object); err != nil {
@@ -126,14 +128,14 @@ func withVersion(text string, version int) string {
 	return string(b)
 }
 
-// say sends an event to who watches. The lock is held.
+// say sends an event to all watches. The caller holds a.mu.
 func (a *fakeAPI) say(kind, object string) {
 	a.history = append(a.history, change{a.version, fmt.Sprintf(`{"type":%q,"object":%s}`+"\n", kind, object)})
 	close(a.wake)
 	a.wake = make(chan struct{})
 }
 
-// bookmark tells a version at which nothing of the service has changed.
+// bookmark sends a bookmark event: a newer version without a change to the Service.
 func (a *fakeAPI) bookmark() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -141,7 +143,7 @@ func (a *fakeAPI) bookmark() {
 	a.say("BOOKMARK", fmt.Sprintf(`{"kind":"EndpointSlice","apiVersion":"discovery.k8s.io/v1","metadata":{"resourceVersion":"%d","creationTimestamp":null},"addressType":"","endpoints":null,"ports":null}`, a.version))
 }
 
-// forget makes every version before this one gone, without telling.
+// forget expires all earlier versions, without notifying the watches.
 func (a *fakeAPI) forget() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -155,7 +157,7 @@ func (a *fakeAPI) answerWith(status int) {
 	a.status = status
 }
 
-// endWatches ends the watches that there are.
+// endWatches ends all open watches.
 func (a *fakeAPI) endWatches() {
 	a.mu.Lock()
 	close(a.ended)
@@ -164,7 +166,7 @@ func (a *fakeAPI) endWatches() {
 	synctest.Wait()
 }
 
-// asked counts requests that hold a text.
+// asked counts the requests whose path or query contains part.
 func (a *fakeAPI) asked(part string) int {
 	synctest.Wait()
 	a.mu.Lock()
@@ -274,7 +276,7 @@ func (a *fakeAPI) watch(w http.ResponseWriter, r *http.Request, version int) {
 	}
 }
 
-// listener is a listener without sockets.
+// listener is an in-memory net.Listener.
 type listener struct {
 	conns  chan net.Conn
 	closed chan struct{}
@@ -305,8 +307,8 @@ func (l *listener) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	}
 }
 
-// pod is an endpoint as the API has it. Its conditions are three letters, for ready,
-// serving and terminating: t, f, or - for one that is missing.
+// pod returns an endpoint in the API's format. conditions has one letter each for ready, serving
+// and terminating: t, f, or - if the condition is missing.
 func pod(name, ip, conditions string) string {
 	var set []string
 	for i, kind := range []string{"ready", "serving", "terminating"} {

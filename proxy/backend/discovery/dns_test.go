@@ -14,7 +14,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// names is a Resolver whose answers a test sets.
+// names is a Resolver whose answers the test sets.
 type names struct {
 	mu      sync.Mutex
 	ips     []netip.Addr
@@ -108,7 +108,7 @@ func TestTargetsOfSRVRecordsAreFollowed(t *testing.T) {
 	})
 }
 
-// The standard library's resolver against a name server in the process.
+// The test runs the standard library's resolver against an in-process name server.
 func TestRealAnswersAreUnderstood(t *testing.T) {
 	r := &net.Resolver{PreferGo: true, Dial: serveDNS(map[uint16][][]byte{
 		1:  {{10, 0, 0, 7}, {10, 0, 0, 8}},
@@ -139,8 +139,8 @@ func srvData(port uint16, labels ...string) []byte {
 	return append(b, 0)
 }
 
-// serveDNS dials a name server that has the same records, by type, under each name.
-// Its connections are streams, so messages have their length before them.
+// serveDNS returns a dialer for a name server that has the same records, by type, for every name.
+// The connections are streams, so each message has a length prefix.
 func serveDNS(records map[uint16][][]byte) func(context.Context, string, string) (net.Conn, error) {
 	return func(context.Context, string, string) (net.Conn, error) {
 		near, far := net.Pipe()

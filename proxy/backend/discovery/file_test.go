@@ -26,7 +26,7 @@ const goodList = `# the fleet
 - {url: "http://10.0.0.3:8000", events: auto}
 `
 
-// parseList reads a list as at the start.
+// parseList parses a backend list as at startup.
 func parseList(position string, text []byte) ([]backend.Config, error) {
 	elements, err := readList(position, text)
 	if err != nil {
@@ -56,7 +56,7 @@ func TestAListIsRead(t *testing.T) {
 	}
 }
 
-func TestEveryFaultOfAListIsTold(t *testing.T) {
+func TestEveryErrorInAListIsReported(t *testing.T) {
 	for text, wants := range map[string][]string{
 		"": {"is empty", "[] for none"}, " \n": {"is empty"}, "# - http://a:1\n": {"is empty"}, "---\n": {"is empty"}, "null": {"is empty"},
 		"- url: ftp://a\n- url: http://b:1\n  wieght: 2\n- http://b:1\n- http://b:1\n": {"line 1: url", "line 3:", "wieght", "line 5: id"},
@@ -125,7 +125,7 @@ func TestFaultyElementsAreRefusedAlone(t *testing.T) {
 	}
 }
 
-func TestFileOfBackendsNeverLosesThemByAnError(t *testing.T) {
+func TestErrorInTheBackendsFileRemovesNoBackend(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "fleet.yaml")
 	write := func(text string) {
 		t.Helper()
@@ -154,7 +154,7 @@ func TestFileOfBackendsNeverLosesThemByAnError(t *testing.T) {
 		write("[]")
 		advanceTime(2 * filewatch.Interval)
 		to.want(t, "")
-		write("- {url: \"http://b:1\", wieght: 2}\n") // b has not gone yet
+		write("- {url: \"http://b:1\", wieght: 2}\n") // b has not been removed yet
 		advanceTime(2 * filewatch.Interval)
 		to.want(t, "b:1")
 		write("[]")
@@ -193,7 +193,7 @@ func TestVariableInTheFileIsLoggedOnce(t *testing.T) {
 	})
 }
 
-// Half a list can look like a whole one.
+// A half-written list can look complete.
 func TestFileThatIsBeingWrittenIsNotReadYet(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "fleet.yaml")
 	simtest.Test(t, func(t *testing.T) {

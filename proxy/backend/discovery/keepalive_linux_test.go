@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// A watch may be silent for minutes: only TCP tells that its API server has vanished.
+// A watch may be silent for minutes, so only TCP keep-alives reveal that its API server has
+// vanished.
 func TestAVanishedAPIServerIsNoticedWithin45Seconds(t *testing.T) {
 	server, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -11,7 +11,7 @@ func poolPod(name, phase string, number int) string {
 	return fmt.Sprintf(`{"metadata":{"name":%q},"status":{"phase":%q,"podIP":"10.1.%d.%d"}}`, name, phase, number/256, number%256)
 }
 
-func TestPoolsBoundsCountOnlyPodsThatHaveNotEnded(t *testing.T) {
+func TestPoolLimitsCountOnlyPodsThatHaveNotTerminated(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, c := range map[string]struct {
 		pods               map[string]int // by phase

@@ -48,7 +48,7 @@ func TestPagesAreReadToTheLast(t *testing.T) {
 	})
 }
 
-func TestAWatchThatEndsGoesOnFromTheLastBookmark(t *testing.T) {
+func TestWatchResumesFromTheLastBookmark(t *testing.T) {
 	inAPI(t, func(t *testing.T, a *fakeAPI) {
 		a.set("vllm-a", slice("vllm-a", pod("vllm-0", "10.1.0.5", "ttf")))
 		to := follow(t, mustParse(t, "k8s://vllm", a.options(new(logs))))
@@ -65,7 +65,7 @@ func TestAWatchThatEndsGoesOnFromTheLastBookmark(t *testing.T) {
 	})
 }
 
-func TestAVersionThatIsGoneIsListedAnew(t *testing.T) {
+func TestExpiredVersionCausesARelist(t *testing.T) {
 	for name, gone := range map[string]func(a *fakeAPI){
 		"410": func(a *fakeAPI) {},
 		"event": func(a *fakeAPI) {
@@ -81,7 +81,7 @@ func TestAVersionThatIsGoneIsListedAnew(t *testing.T) {
 				to := follow(t, mustParse(t, "k8s://vllm", a.options(l)))
 				to.want(t, "vllm-0.models:8000=http://10.1.0.5:8000")
 				a.mu.Lock()
-				delete(a.items, "vllm-a") // an event that nobody gets
+				delete(a.items, "vllm-a") // deleted without an event
 				a.mu.Unlock()
 				a.forget()
 				gone(a)
@@ -100,7 +100,7 @@ func TestAVersionThatIsGoneIsListedAnew(t *testing.T) {
 	}
 }
 
-func TestWhatAWatchHasMissedIsFoundByTheNextList(t *testing.T) {
+func TestChangesThatAWatchMissedAreFoundByTheNextList(t *testing.T) {
 	inAPI(t, func(t *testing.T, a *fakeAPI) {
 		a.set("vllm-a", slice("vllm-a", pod("vllm-0", "10.1.0.5", "ttf")))
 		to := follow(t, mustParse(t, "k8s://vllm", a.options(new(logs))))
@@ -108,13 +108,13 @@ func TestWhatAWatchHasMissedIsFoundByTheNextList(t *testing.T) {
 		a.mu.Lock()
 		a.items = map[string]string{}
 		a.mu.Unlock()
-		advanceTime(relistEvery + watchDuration + watchSlack) // its watch is cut by its deadline at the latest
+		advanceTime(relistEvery + watchDuration + watchSlack) // the watch's deadline ends it at the latest
 		advanceTime(time.Minute)
 		to.want(t, "")
 	})
 }
 
-func TestTheTokenIsReadAnewWhenItRotates(t *testing.T) {
+func TestTokenIsReloadedWhenItRotates(t *testing.T) {
 	inAPI(t, func(t *testing.T, a *fakeAPI) {
 		l := new(logs)
 		a.set("vllm-a", slice("vllm-a", pod("vllm-0", "10.1.0.5", "ttf")))
@@ -138,7 +138,7 @@ func TestTheTokenIsReadAnewWhenItRotates(t *testing.T) {
 	})
 }
 
-func TestAFailingAPIIsAskedEverMoreSeldomAndTheLastSetStays(t *testing.T) {
+func TestFailingAPIIsRetriedWithBackoffAndBackendsAreKept(t *testing.T) {
 	inAPI(t, func(t *testing.T, a *fakeAPI) {
 		l := new(logs)
 		a.set("vllm-a", slice("vllm-a", pod("vllm-0", "10.1.0.5", "ttf")))
@@ -167,7 +167,7 @@ func TestAFailingAPIIsAskedEverMoreSeldomAndTheLastSetStays(t *testing.T) {
 	})
 }
 
-func TestWhatComesFromTheAPIIsBounded(t *testing.T) {
+func TestAPIResponsesAreBounded(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, text := range map[string]string{
 		"endless event": `{"type":"ADDED","object":{"metadata":{"name":"` + strings.Repeat("x", maxEventBytes+1<<20),
@@ -192,7 +192,7 @@ func TestWhatComesFromTheAPIIsBounded(t *testing.T) {
 	}
 }
 
-func TestOutsideOfAPodTheReasonIsTold(t *testing.T) {
+func TestRunningOutsideAPodGivesAClearError(t *testing.T) {
 	t.Setenv("KUBERNETES_SERVICE_HOST", "")
 	s := mustParse(t, "k8s://models/vllm", Options{}).(*kubeSource)
 	if err := s.step(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "KUBERNETES_SERVICE_HOST") {
@@ -204,7 +204,7 @@ func TestOutsideOfAPodTheReasonIsTold(t *testing.T) {
 	}
 }
 
-// parsed are slices as a list has them.
+// parsed parses EndpointSlices as a list response contains them.
 func parsed(t testing.TB, texts ...string) map[string]*endpointSlice {
 	t.Helper()
 	all := make(map[string]*endpointSlice)
@@ -269,7 +269,7 @@ func FuzzEvents(f *testing.F) {
 	f.Add(`{"type":"ADDED","object":` + sliceOf("b", "IPv6", `{"port":70000},{"name":"http","port":-1}`, bare6) + "}")
 	f.Fuzz(func(t *testing.T, text string) {
 		s := &kubeSource{slices: make(map[string]*endpointSlice)}
-		_ = readEvents(strings.NewReader(text), s.applyEvent) // any error will do
+		_ = readEvents(strings.NewReader(text), s.applyEvent) // errors are allowed
 		list, _ := backendsOf(s.slices, s.port, backendTemplate{scheme: "http", config: backend.Config{}})
 		ids := make(map[string]bool)
 		for _, c := range list {
@@ -291,7 +291,7 @@ func TestRolesComeFromPodsThenServicesThenTheSpec(t *testing.T) {
 		{labelled, "prefill", "prefill both prefill ", 2},
 		{labelled, "encode", "prefill both ", 2},
 		{strings.Replace(labelled, `"prefill"`, `"encode"`, 1), "", "both decode ", 2},
-		{"", "", "decode decode decode ", 1}, // pods may not be listed
+		{"", "", "decode decode decode ", 1}, // listing pods is forbidden
 	} {
 		inAPI(t, func(t *testing.T, a *fakeAPI) {
 			set := func(pods ...string) {

@@ -18,9 +18,9 @@ import (
 	"kvca/state/ledger"
 )
 
-// The reconciler beside the real pool and router: what is gone is waited for by the
-// requests that are booked on it, and its slot is free afterwards.
-func TestTheRealPoolFollows(t *testing.T) {
+// The reconciler runs with the real pool and router. A vanished backend is removed only after its
+// running requests have ended, and its slot is then free.
+func TestReconcilerDrivesTheRealPool(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		blocks, err := blockmap.New(blockmap.Config{MaxBytes: 1 << 20, TTL: time.Minute})
 		if err != nil {

@@ -7,8 +7,8 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// The pool follows a file only if the backend has its name.
-func TestSourcesBackendsNameTheirFiles(t *testing.T) {
+// The pool reloads a key or certificate file only if the backend's configuration has the file name.
+func TestDiscoveredBackendsKeepTheirFileNames(t *testing.T) {
 	certText, keyText := simtest.NewAuthority(t, "clients").Issue(t, "kvca")
 	cert, private := simtest.WriteFile(t, "client.pem", certText), simtest.WriteFile(t, "client.key", keyText)
 	key, admin := simtest.WriteFile(t, "engine.key", "new\nold\n"), simtest.WriteFile(t, "admin.key", "admin\n")

@@ -15,7 +15,7 @@ import (
 
 var errFake = errors.New("no answer")
 
-// world is a book and a pool that does as it says, in the test's own time.
+// world is a planner and a fake pool that obeys it, with a simulated clock.
 type world struct {
 	book    *planner
 	pool    *fakePool
@@ -36,9 +36,9 @@ func (w *world) turn() []step {
 	return steps
 }
 
-// Whatever sources, operators and peers do, discovery touches only what it has added,
-// and once all is quiet the pool is what the sources name.
-func TestThePoolBecomesWhatTheSourcesName(t *testing.T) {
+// Whatever sources, operators and peers do, discovery changes only the backends that it has added.
+// Once all changes stop, the pool matches what the sources list.
+func TestPoolConvergesToWhatTheSourcesList(t *testing.T) {
 	longtest.SkipIfShort(t)
 	ids := []string{"a", "b", "c", "d"}
 	rapid.Check(t, func(t *rapid.T) {
@@ -64,7 +64,7 @@ func TestThePoolBecomesWhatTheSourcesName(t *testing.T) {
 				if name := id.Draw(t, "theirs"); w.pool.Add(config(name)) == nil {
 					w.foreign[name] = true
 				}
-			case 6: // the operator removes a backend of his own
+			case 6: // the operator removes a manually added backend
 				if name := id.Draw(t, "removed"); w.foreign[name] {
 					delete(w.foreign, name)
 					w.pool.Remove(name)
@@ -80,7 +80,7 @@ func TestThePoolBecomesWhatTheSourcesName(t *testing.T) {
 	})
 }
 
-// rest lets time pass until nothing happens, and compares.
+// rest advances the clock until nothing changes, and then compares the pool with the sources.
 func (w *world) rest(t *rapid.T) {
 	for range 200 {
 		w.now = w.now.Add(time.Second)

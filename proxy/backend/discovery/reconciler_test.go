@@ -19,7 +19,7 @@ import (
 	"kvca/state"
 )
 
-func TestWhatIsFoundIsAddedOnce(t *testing.T) {
+func TestDiscoveredBackendIsAddedOnce(t *testing.T) {
 	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		k.sources[0].say("a", "b")
 		k.want(t, "add a, add b")
@@ -30,7 +30,7 @@ func TestWhatIsFoundIsAddedOnce(t *testing.T) {
 	})
 }
 
-func TestWhatVanishesIsDrainedAndRemovedWhenItsRequestsHaveEnded(t *testing.T) {
+func TestVanishedBackendIsDrainedAndRemovedAfterItsRequests(t *testing.T) {
 	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		k.sources[0].say("a", "b")
 		k.pool.setActive("b", 2)
@@ -58,7 +58,7 @@ func TestRequestsThatDoNotEndAreWaitedForUntilTheDrainTimeout(t *testing.T) {
 	})
 }
 
-func TestWhatReturnsInTimeIsUndrained(t *testing.T) {
+func TestBackendThatReturnsInTimeIsUndrained(t *testing.T) {
 	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		k.sources[0].say("a", "b")
 		k.pool.setActive("b", 1)
@@ -72,7 +72,7 @@ func TestWhatReturnsInTimeIsUndrained(t *testing.T) {
 	})
 }
 
-func TestWhatDrainsIsKeptWhileItIsNamed(t *testing.T) {
+func TestDrainingBackendIsKeptWhileItIsListed(t *testing.T) {
 	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		k.sources[0].say("a", "new!")
 		k.want(t, "add a")
@@ -80,7 +80,7 @@ func TestWhatDrainsIsKeptWhileItIsNamed(t *testing.T) {
 		k.want(t, "add new, drain a")
 		advanceTime(time.Hour)
 		k.want(t, "")
-		k.pool.Undrain("a") // by mistake: it terminates
+		k.pool.Undrain("a") // a mistake, since the pod is terminating
 		advanceTime(2 * time.Second)
 		k.want(t, "undrain a, drain a")
 		k.sources[0].say("a", "new")
@@ -116,7 +116,7 @@ func TestTheOperatorsDrainIsNotEnded(t *testing.T) {
 	})
 }
 
-func TestWhatTheOperatorRemovesStaysAwayUntilItVanishesAndReturns(t *testing.T) {
+func TestBackendRemovedByTheOperatorStaysOutUntilItIsRediscovered(t *testing.T) {
 	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		k.sources[0].say("a", "b")
 		k.pool.Remove("b")
@@ -130,7 +130,7 @@ func TestWhatTheOperatorRemovesStaysAwayUntilItVanishesAndReturns(t *testing.T) 
 	})
 }
 
-func TestBackendsOfOthersAreNotTouched(t *testing.T) {
+func TestBackendsNotAddedByDiscoveryAreLeftAlone(t *testing.T) {
 	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		if err := k.pool.Add(config("mine")); err != nil {
 			t.Fatal(err)
@@ -148,7 +148,7 @@ func TestBackendsOfOthersAreNotTouched(t *testing.T) {
 	})
 }
 
-func TestOfTwoSourcesTheFirstCounts(t *testing.T) {
+func TestFirstSourceWinsForADuplicateID(t *testing.T) {
 	inReconciler(t, 2, func(t *testing.T, k *runningReconciler) {
 		k.sources[1].say("a", "b")
 		k.want(t, "add a, add b")
@@ -159,7 +159,7 @@ func TestOfTwoSourcesTheFirstCounts(t *testing.T) {
 		k.sources[0].say("b", "c", "d")
 		k.sources[0].say("b", "c", "d", "e")
 		k.want(t, "add e")
-		if n := k.logs.count("duplicate backend id"); n != 2 { // it began twice
+		if n := k.logs.count("duplicate backend id"); n != 2 { // the ID became a duplicate twice
 			t.Errorf("%d warnings, want 2:\n%s", n, k.logs)
 		}
 		if !strings.Contains(k.logs.String(), "taken_by=source-0") {
@@ -168,13 +168,13 @@ func TestOfTwoSourcesTheFirstCounts(t *testing.T) {
 	})
 }
 
-func TestAnEmptyAnswerCountsOnceItHasStood(t *testing.T) {
+func TestEmptyResultAppliesOnlyAfterAGracePeriod(t *testing.T) {
 	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		k.sources[0].say("a", "b")
 		k.pool.happened()
 		k.sources[0].say()
 		advanceTime(20 * time.Second)
-		k.sources[0].say("a", "b") // a hiccup
+		k.sources[0].say("a", "b") // the empty result was transient
 		advanceTime(time.Minute)
 		k.want(t, "")
 		k.sources[0].say()
@@ -226,7 +226,7 @@ func TestSourceNearItsBoundIsWarnedOfOnce(t *testing.T) {
 	}
 }
 
-func TestChangesAreMadeInPlaceAndOtherEnginesStartAnew(t *testing.T) {
+func TestSettingsChangeInPlaceAndANewEngineIsReadded(t *testing.T) {
 	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		c := config("a")
 		say := func() { k.sources[0].sets <- []backend.Config{c} }
@@ -250,7 +250,7 @@ func TestChangesAreMadeInPlaceAndOtherEnginesStartAnew(t *testing.T) {
 	})
 }
 
-func TestWhatThePoolRefusesIsTriedAgain(t *testing.T) {
+func TestChangeThatThePoolRejectsIsRetried(t *testing.T) {
 	inReconciler(t, 1, func(t *testing.T, k *runningReconciler) {
 		k.pool.refuse["a"] = true
 		k.sources[0].say("a", "b")
@@ -266,7 +266,7 @@ func TestWhatThePoolRefusesIsTriedAgain(t *testing.T) {
 	})
 }
 
-func TestReadyIsWhenEachSourceHasAnsweredOrLateEnough(t *testing.T) {
+func TestReadyAfterEachSourceHasAnsweredOrTimedOut(t *testing.T) {
 	inReconciler(t, 2, func(t *testing.T, k *runningReconciler) {
 		k.sources[0].say("a")
 		if k.Ready() {
@@ -315,7 +315,7 @@ kvca_discovery_last_success_seconds{source="dns://fleet:80"} 0
 	}
 }
 
-// fakePeers is one peer that has k8s://vllm.
+// fakePeers is one peer that also has the source k8s://vllm.
 type fakePeers struct {
 	noPeers
 	backends []backend.Config
@@ -342,7 +342,8 @@ func peerWithOnePod() *fakePeers {
 	return &fakePeers{backends: []backend.Config{{ID: firstPod, URL: "http://10.1.0.5:8000", Zone: "eu-1a", Instance: "uid-of-vllm-0-10.1.0.5"}}}
 }
 
-// reconcileBeside runs a reconciler of one source, and returns when it has had time to start.
+// reconcileBeside runs a reconciler with one source and the given peers, and returns when it has
+// had time to start.
 func reconcileBeside(t *testing.T, peers Peers, spec string, o Options) *runningReconciler {
 	k := &runningReconciler{pool: newPool(), logs: new(logs)}
 	k.Reconciler = NewReconciler(k.pool, []Source{mustParse(t, spec, o)}, k.logs.logger(), nil)
@@ -361,7 +362,7 @@ func reconcileBeside(t *testing.T, peers Peers, spec string, o Options) *running
 	return k
 }
 
-func TestSourceTakesOverBorrowedBackendsInPlace(t *testing.T) {
+func TestSourceTakesOverBackendsBorrowedFromAPeerInPlace(t *testing.T) {
 	inAPI(t, func(t *testing.T, a *fakeAPI) {
 		a.set("vllm-a", slice("vllm-a", pod("vllm-0", "10.1.0.5", "ttf"), pod("vllm-1", "10.1.0.6", "ttf")))
 		a.answerWith(http.StatusServiceUnavailable)
@@ -379,7 +380,7 @@ func TestSourceTakesOverBorrowedBackendsInPlace(t *testing.T) {
 	})
 }
 
-func TestOnlyAnUnreachableSourceBorrows(t *testing.T) {
+func TestOnlyAnUnreachableSourceBorrowsAPeersBackends(t *testing.T) {
 	refuse := func(context.Context, string, string) (net.Conn, error) { return nil, syscall.ECONNREFUSED }
 	hang := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		<-ctx.Done()
@@ -447,7 +448,7 @@ func TestRemovalEndsWhenTheBackendComesBack(t *testing.T) {
 	}
 }
 
-func TestEmptySourceHasConfiguredModelsOrItsPeers(t *testing.T) {
+func TestEmptySourceUsesConfiguredModelsOrAPeersModels(t *testing.T) {
 	for spec, want := range map[string][]string{"k8s://vllm": {"llama"}, "k8s://vllm?models=b,a": {"a", "b"}} {
 		inAPI(t, func(t *testing.T, a *fakeAPI) {
 			k := reconcileBeside(t, new(fakePeers), spec, a.options(new(logs)))
@@ -458,7 +459,7 @@ func TestEmptySourceHasConfiguredModelsOrItsPeers(t *testing.T) {
 	}
 }
 
-func TestSourceKeepsWhatDepartedBackendsServedLast(t *testing.T) {
+func TestSourceRemembersTheLastModelsOfRemovedBackends(t *testing.T) {
 	var m sourceModels
 	m.update(map[string][]string{"a": {"base", "unloaded"}, "b": {"other"}})
 	m.update(map[string][]string{"a": {"base", "loaded"}})

@@ -19,7 +19,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// logs keeps what was logged.
+// logs collects log output.
 type logs struct {
 	mu   sync.Mutex
 	text strings.Builder
@@ -45,7 +45,7 @@ func (l *logs) String() string {
 
 func (l *logs) logger() *slog.Logger { return slog.New(slog.NewTextHandler(l, nil)) }
 
-// sink keeps the sets that a source tells.
+// sink records the backend sets that a source reports.
 type sink struct {
 	mu   sync.Mutex
 	sets [][]backend.Config
@@ -57,7 +57,7 @@ func (s *sink) found(list []backend.Config) {
 	s.sets = append(s.sets, list)
 }
 
-// last is the newest set, once all goroutines wait.
+// last waits until all goroutines are blocked, and returns the newest set.
 func (s *sink) last() []backend.Config {
 	synctest.Wait()
 	s.mu.Lock()
@@ -75,7 +75,8 @@ func (s *sink) told() int {
 	return len(s.sets)
 }
 
-// show is a set in short: id or id=url, with ! for draining and ? for a pod that is not ready.
+// show formats a backend set. Each entry is id or id=url, with ! if it is draining and ? if its pod
+// is not ready.
 func show(list []backend.Config) string {
 	var parts []string
 	for _, c := range list {
@@ -112,7 +113,7 @@ func follow(t *testing.T, s Source) *sink {
 	return to
 }
 
-// mustParse makes a source of a spec.
+// mustParse returns the source for a spec.
 func mustParse(t *testing.T, spec string, o Options) Source {
 	t.Helper()
 	s, err := Parse(spec, o)
@@ -122,7 +123,7 @@ func mustParse(t *testing.T, spec string, o Options) Source {
 	return s
 }
 
-// fakePool is a pool whose backends have as many requests as the test says.
+// fakePool is a pool in which the test sets each backend's request count.
 type fakePool struct {
 	mu       sync.Mutex
 	backends map[string]*backend.Status
@@ -223,7 +224,7 @@ func (p *fakePool) setActive(id string, n int64) {
 	p.active[id] = n
 }
 
-// happened gives what was done since the last call.
+// happened returns the pool operations since the last call.
 func (p *fakePool) happened() string {
 	synctest.Wait()
 	p.mu.Lock()
@@ -243,7 +244,7 @@ func (p *fakePool) ids() []string {
 	return ids
 }
 
-// scriptedSource is a source that says what a test says.
+// scriptedSource is a source whose results the test sets.
 type scriptedSource struct {
 	name string
 	sets chan []backend.Config
@@ -262,7 +263,7 @@ func (s *scriptedSource) Run(ctx context.Context, found func([]backend.Config)) 
 	}
 }
 
-// say tells a set of backends by their IDs; an ID ends in ! or ? as in show.
+// say reports a set of backends by their IDs. An ID may end in ! or ?, as in show.
 func (s *scriptedSource) say(ids ...string) {
 	list := []backend.Config{}
 	for _, id := range ids {
@@ -282,7 +283,7 @@ func config(id string) backend.Config {
 	return c
 }
 
-// runningReconciler runs a reconciler over sources in a bubble.
+// runningReconciler runs a reconciler over scripted sources in virtual time.
 type runningReconciler struct {
 	*Reconciler
 	pool    *fakePool
@@ -316,5 +317,5 @@ func (k *runningReconciler) want(t *testing.T, want string) {
 	}
 }
 
-// advanceTime lets time pass.
+// advanceTime advances virtual time, and waits until all goroutines are blocked.
 func advanceTime(d time.Duration) { time.Sleep(d); synctest.Wait() }

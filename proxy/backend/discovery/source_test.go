@@ -50,7 +50,7 @@ func TestSpecs(t *testing.T) {
 	}
 }
 
-func TestEveryFaultOfASpecIsTold(t *testing.T) {
+func TestEveryErrorInASpecIsReported(t *testing.T) {
 	_, err := Parse("dns://fleet:0?scheme=ftp&interval=soon&nothing=1", Options{})
 	for _, want := range []string{"port", "scheme", "interval", "nothing"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -64,7 +64,7 @@ func FuzzParse(f *testing.F) {
 	f.Add("dns://[::1]:80?interval=3s")
 	f.Fuzz(func(t *testing.T, spec string) {
 		if strings.Contains(spec, "_key_file") {
-			return // it would read any file
+			return // Parse would read an arbitrary file
 		}
 		if s, err := Parse(spec, Options{}); err == nil && s.String() != spec {
 			t.Errorf("%q calls itself %q", spec, s)

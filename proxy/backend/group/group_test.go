@@ -10,7 +10,8 @@ import (
 
 const conversations = 20_000
 
-// assign returns the side of each conversation in a fleet with one backend of each group.
+// assign returns the group that each conversation goes to, in a fleet with one backend in each
+// group.
 func assign(s Shares, groups ...string) (sideOf [conversations]string) {
 	var backends []*fleet.Backend
 	for _, name := range groups {
@@ -26,7 +27,7 @@ func assign(s Shares, groups ...string) (sideOf [conversations]string) {
 	return sideOf
 }
 
-func TestEachSideGetsItsShare(t *testing.T) {
+func TestEachGroupGetsItsShare(t *testing.T) {
 	for name, c := range map[string]struct {
 		shares Shares
 		groups []string
@@ -62,7 +63,7 @@ func TestGrowingShareOnlyGainsConversations(t *testing.T) {
 	}
 }
 
-func TestSecondTrialMovesFewOfTheFirst(t *testing.T) {
+func TestSecondCanaryMovesFewConversationsOfTheFirst(t *testing.T) {
 	before := assign(Shares{"b": 10}, "", "b")
 	after := assign(Shares{"a": 10, "b": 10}, "", "a", "b")
 	moved := 0.0

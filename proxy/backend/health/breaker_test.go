@@ -48,7 +48,7 @@ func TestBreakerCountsFailuresInARow(t *testing.T) {
 	}
 }
 
-func TestBreakerBackoffDoublesToItsMost(t *testing.T) {
+func TestBreakerBackoffDoublesUpToItsMaximum(t *testing.T) {
 	var b breaker
 	now := time.Unix(0, 0)
 	for i, want := range []time.Duration{1, 2, 4, 4} {
@@ -85,7 +85,7 @@ func TestHalfOpenBreakerOpensAtTheNextFailure(t *testing.T) {
 	}
 }
 
-// One prompt, in whatever order with successes, never makes a breaker shouldOpen.
+// Failures of a single prompt never open a breaker, however they are mixed with successes.
 func TestOnePromptNeverOpensABreaker(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var b breaker

@@ -8,7 +8,7 @@ import (
 	"kvca/router/fleet"
 )
 
-func TestOnlyADrainExcusesTheOutageOfAPodThatIsNotReady(t *testing.T) {
+func TestOutageOfANotReadyPodIsPlannedOnlyDuringADrain(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	c := New(false, now)
 	c.ApplyProbe(ProbeOK, nil, false, now)

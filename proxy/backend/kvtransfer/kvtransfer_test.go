@@ -53,7 +53,7 @@ func TestWhichRequestsCanBeSplit(t *testing.T) {
 	}
 }
 
-func TestThePrefillLegAsksForOneToken(t *testing.T) {
+func TestPrefillRequestAsksForOneToken(t *testing.T) {
 	got, err := NIXL{ID: "x"}.PrefillBody(chatPath, textOf(`{"seed":1.50,"stream":true,"stream_options":{},"stop":["a"],"min_tokens":3,"max_completion_tokens":9}`))
 	want := `{"seed":1.50,"kv_transfer_params":` + fmt.Sprintf(keepBlocks, "x") + `,"stream":false,"max_tokens":1,"ignore_eos":true,"max_completion_tokens":1}`
 	if string(got.Data) != want {
@@ -61,7 +61,7 @@ func TestThePrefillLegAsksForOneToken(t *testing.T) {
 	}
 }
 
-func TestObstacleNamesThePathOrTheMember(t *testing.T) {
+func TestObstacleReportsThePathOrField(t *testing.T) {
 	for _, c := range []struct{ path, members, want string }{
 		{"/skyrl/v1/generate", ``, "the path /skyrl/v1/generate"},
 		{chatPath, `"n":1,"best_of":2`, "the field best_of"},
@@ -82,7 +82,7 @@ func TestObstacleNamesThePathOrTheMember(t *testing.T) {
 	}
 }
 
-func TestPrefillLegOfTokenIDsHasItsLimitInSamplingParams(t *testing.T) {
+func TestPrefillRequestWithTokenIDsHasItsLimitInSamplingParams(t *testing.T) {
 	got, err := NIXL{ID: "x"}.PrefillBody(tokensPath, textOf(`{"stream":true,"sampling_params":{"max_tokens":9,"top_p":0.50,"min_tokens":3,"stop_token_ids":[7]},"token_ids":[1]}`))
 	want := `{"token_ids":[1],"kv_transfer_params":` + fmt.Sprintf(keepBlocks, "x") + `,"stream":false,"sampling_params":{"top_p":0.50,"max_tokens":1,"ignore_eos":true}}`
 	if string(got.Data) != want {
@@ -90,7 +90,7 @@ func TestPrefillLegOfTokenIDsHasItsLimitInSamplingParams(t *testing.T) {
 	}
 }
 
-func TestMooncakeHasParametersOnlyAfterALegThatKeptItsBlocks(t *testing.T) {
+func TestMooncakeHasParamsOnlyAfterAPrefillThatKeptItsBlocks(t *testing.T) {
 	for _, c := range []struct {
 		path, answer string
 		kept         bool
@@ -112,7 +112,7 @@ func TestMooncakeHasParametersOnlyAfterALegThatKeptItsBlocks(t *testing.T) {
 
 const someParams = `{"do_remote_prefill":true, "remote_request_id":"r","remote_engine_id":"e","remote_host":"h","remote_port":5600,"remote_block_ids":[[4]],"new":0.12345678901234567890}`
 
-func TestOnlyCompleteParametersPassAndUnchanged(t *testing.T) {
+func TestOnlyCompleteParamsAreForwardedUnchanged(t *testing.T) {
 	answer := `{"id":1,"kv_transfer_params":` + someParams + `}`
 	p, err := (NIXL{}).Params(chatPath, []byte(answer))
 	if got, _ := p.DecodeBody(textOf(`{"kv_transfer_params":null,"id":1}`)); string(got.Data) != answer {
@@ -132,7 +132,7 @@ func TestOnlyCompleteParametersPassAndUnchanged(t *testing.T) {
 	}
 }
 
-func TestEachPromptOfABatchHasARoom(t *testing.T) {
+func TestEachPromptOfABatchHasABootstrapRoom(t *testing.T) {
 	body, _ := Room{Host: "h", Port: 8998}.Body(textOf(`{"text":["a","b"]}`))
 	var got struct {
 		Rooms []int64 `json:"bootstrap_room"`
@@ -206,7 +206,7 @@ func FuzzRedact(f *testing.F) {
 		if json.Unmarshal([]byte(text), &want) != nil {
 			return
 		}
-		written, _ := json.Marshal(want) // as an engine would: no name twice, or escaped
+		written, _ := json.Marshal(want) // like an engine: no duplicate or escaped names
 		deleteParams(want, 1)
 		out := redacted(iotest.OneByteReader(strings.NewReader(string(written))))
 		if err := json.Unmarshal([]byte(out), &got); err != nil || !reflect.DeepEqual(got, want) {
@@ -244,7 +244,7 @@ func BenchmarkRedact(b *testing.B) {
 	}
 }
 
-func TestRoomLeadsToThePrefillEnginesRank(t *testing.T) {
+func TestBootstrapRoomMapsToThePrefillEnginesRank(t *testing.T) {
 	rooms := map[int64]bool{}
 	for range 50 {
 		body, err := Room{Host: "h", Port: 1, Rank: 2, Ranks: 3}.Body(textOf(`{"text":"a"}`))

@@ -17,7 +17,7 @@ var examples = []Observation{
 	}}},
 }
 
-func TestObservationSurvivesItsEncodingAndNoPartOfItIsRead(t *testing.T) {
+func TestObservationRoundTripsAndATruncatedOneIsRejected(t *testing.T) {
 	for _, sent := range examples {
 		body := sent.Append(nil)
 		if got, err := Read(body); err != nil || !reflect.DeepEqual(got, sent) {

@@ -15,7 +15,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// scriptedEngine plays one act on each connection that is made to it, and then closes that.
+// scriptedEngine runs the next function of acts on each new connection, and then closes the
+// connection.
 type scriptedEngine struct {
 	acts    []func(net.Conn, *bufio.Reader)
 	dials   int

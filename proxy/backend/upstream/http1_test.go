@@ -96,7 +96,7 @@ func TestAConnectionIsReusedOnlyAfterACleanResponse(t *testing.T) {
 	}
 }
 
-func TestWhatArrivesOnAnIdleConnectionIsNoAnswer(t *testing.T) {
+func TestDataOnAnIdleConnectionIsNotTakenAsAResponse(t *testing.T) {
 	for name, disturb := range map[string]func(net.Conn){
 		"its end": func(c net.Conn) { c.Close() },
 		"a 408":   func(c net.Conn) { io.WriteString(c, "HTTP/1.1 408 Timeout\r\nContent-Length: 0\r\n\r\n") },
@@ -110,7 +110,7 @@ func TestWhatArrivesOnAnIdleConnectionIsNoAnswer(t *testing.T) {
 		fetch(t.Context(), via, "POST", []byte("first"))
 		for _, body := range []string{"short", strings.Repeat("x", 2*writeBufferBytes)} {
 			disturb(<-conns)
-			time.Sleep(20 * time.Millisecond) // the way through the kernel
+			time.Sleep(20 * time.Millisecond) // lets the kernel deliver it
 			if got, err := fetch(t.Context(), via, "POST", []byte(body)); got != body || err != nil {
 				t.Errorf("%d bytes after %s: %.20q, %v", len(body), name, got, err)
 			}
@@ -118,7 +118,7 @@ func TestWhatArrivesOnAnIdleConnectionIsNoAnswer(t *testing.T) {
 	}
 }
 
-func TestASlowUploadArrivesWholeAndTheHeaderTimeoutStartsBehindIt(t *testing.T) {
+func TestSlowUploadCompletesBeforeTheHeaderTimeoutStarts(t *testing.T) {
 	body := bytes.Repeat([]byte("0123456"), 10_000)
 	for _, early := range []int64{0, 10, 5000} { // bytes read before the pause
 		simtest.Test(t, func(t *testing.T) {
@@ -139,7 +139,7 @@ func TestASlowUploadArrivesWholeAndTheHeaderTimeoutStartsBehindIt(t *testing.T) 
 	}
 }
 
-func TestCancelledRequestsLeaveOthersTheirOwnAnswers(t *testing.T) {
+func TestCancelledRequestsDoNotMixUpOtherResponses(t *testing.T) {
 	longtest.SkipIfShort(t)
 	s := httptest.NewServer(http.HandlerFunc(echo))
 	defer s.Close()
@@ -183,7 +183,7 @@ func TestAClientCannotChangeTheFramingOfItsRequest(t *testing.T) {
 	}
 }
 
-// A split request tells by the cause why its decode leg ended.
+// Disaggregated prefill uses the context's cause to find out why the decode request ended.
 func TestAnInterruptedBodyReportsTheContextsCause(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		engine := script(t, func(conn net.Conn, r *bufio.Reader) {
@@ -216,7 +216,8 @@ func TestLackOfDescriptorsIsALocalFailure(t *testing.T) {
 
 const chunkedHead = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 
-// openChunked returns the response of an engine that writes the pieces a second apart, and then closes.
+// openChunked returns the response of an engine that writes the pieces a second apart, and then
+// closes.
 func openChunked(t *testing.T, pieces ...string) *http.Response {
 	engine := script(t, func(conn net.Conn, r *bufio.Reader) {
 		request(r)
@@ -236,7 +237,7 @@ func openChunked(t *testing.T, pieces ...string) *http.Response {
 	return resp
 }
 
-// readLikeAnswers reads with a buffer as large as an answer's.
+// readLikeAnswers reads with the buffer size that the gateway uses for responses.
 func readLikeAnswers(r io.Reader) (string, error) {
 	var text bytes.Buffer
 	_, err := io.CopyBuffer(struct{ io.Writer }{&text}, r, make([]byte, 32<<10))

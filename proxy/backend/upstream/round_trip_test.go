@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestADetachedBodyEndsAsItStood(t *testing.T) {
+func TestDetachedBodyReturnsEOFOnlyIfItWasFullyRead(t *testing.T) {
 	read := func(p *bodyReader, n int) (int, error) { return p.Read(make([]byte, n)) }
 	whole := &bodyReader{rest: []byte("body")}
 	if n, err := read(whole, 10); n != 4 || err != nil || !whole.sent() {
