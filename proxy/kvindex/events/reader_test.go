@@ -18,7 +18,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// source is one of an index that remembers what was said of it.
+// source wraps a kvindex.Source, and records the last problem reported for it.
 type source struct {
 	*kvindex.Source
 	mu      sync.Mutex
@@ -37,13 +37,13 @@ func (s *source) told() string {
 	return s.problem
 }
 
-// rig is a reader of one engine whose index is small.
+// rig is a KV event reader for one engine, with a small index.
 type rig struct {
 	t      *testing.T
 	reader *Reader
 	engine *publish.Publisher
 	source *source
-	other  *kvindex.Source // takes the index's memory
+	other  *kvindex.Source // uses up the index's memory
 	work   sync.WaitGroup
 }
 
@@ -84,7 +84,7 @@ func open(t *testing.T, x *kvindex.Index, number state.BackendNumber) *kvindex.S
 	return s
 }
 
-// fill takes all the memory there is.
+// fill uses up all memory of the index.
 func (r *rig) fill() {
 	r.t.Helper()
 	e := kvindex.Stored{Hashes: []uint64{0}, BlockSize: 1, Tokens: []uint32{0}}
@@ -104,11 +104,11 @@ func (r *rig) publish(blocks uint64) {
 	}
 }
 
-// patience bounds each wait. With the race detector the index frees its memory thirty times
-// slower: seven seconds of CPU, which a busy machine takes long to give.
+// patience bounds each wait. With the race detector, the index frees its memory 30 times more
+// slowly. That takes 7 s of CPU time, and much longer on a busy machine.
 const patience = 2 * time.Minute
 
-// until looks at the fleet again and again, as Run does once a second.
+// until calls reconcile repeatedly, as Run does once a second, until ok returns true.
 func (r *rig) until(what string, ok func(Status) bool) {
 	r.t.Helper()
 	for begin := time.Now(); ; time.Sleep(time.Millisecond) {
@@ -125,7 +125,7 @@ func (r *rig) until(what string, ok func(Status) bool) {
 
 const blocks = 2000
 
-// whole reports whether all is known again, and nothing said against it.
+// whole reports whether the index has all blocks again and no problem is reported.
 func (r *rig) whole(s Status) bool {
 	return s.Held.Blocks == blocks && !s.Held.Partial && s.Problem == "" && r.source.told() == "" && s.Feed.State == "live"
 }
@@ -141,7 +141,7 @@ func below90(x *kvindex.Index) func() bool {
 
 func never(*kvindex.Index) func() bool { return nil }
 
-func TestASourceThatWasNotGivenAllSaysSoAndHealsOnceThereIsRoom(t *testing.T) {
+func TestPartialSourceIsReportedAndResyncsOnceMemoryIsFree(t *testing.T) {
 	longtest.SkipIfShort(t)
 	r := newRig(t, "tcp://127.0.0.1:0", below90)
 	r.fill()
@@ -154,7 +154,7 @@ func TestASourceThatWasNotGivenAllSaysSoAndHealsOnceThereIsRoom(t *testing.T) {
 	}
 }
 
-func TestASourceWithoutRoomOrReplayStaysAsItIs(t *testing.T) {
+func TestSourceDoesNotResyncWithoutMemoryOrAReplaySocket(t *testing.T) {
 	for name, r := range map[string]*rig{
 		"nobody says there is room": newRig(t, "tcp://127.0.0.1:0", never),
 		"no replay socket":          newRig(t, "", func(*kvindex.Index) func() bool { return func() bool { return true } }),
@@ -173,7 +173,7 @@ func TestASourceWithoutRoomOrReplayStaysAsItIs(t *testing.T) {
 	}
 }
 
-func TestHealingIsEverMoreRare(t *testing.T) {
+func TestResyncsBackOff(t *testing.T) {
 	var h resyncBackoff
 	now := time.Now()
 	var at []time.Duration

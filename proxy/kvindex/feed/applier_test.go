@@ -33,7 +33,7 @@ func group(n int, kind string) func(*publish.Event) {
 	return func(e *publish.Event) { e.Group, e.SpecKind = n, kind }
 }
 
-func TestWhatEventsSayIsKept(t *testing.T) {
+func TestEventsAreAppliedToTheSink(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		batches [][]publish.Event
@@ -67,9 +67,9 @@ func TestWhatEventsSayIsKept(t *testing.T) {
 	}
 }
 
-func TestABatchIsTakenInWholeOrNotAtAll(t *testing.T) {
+func TestBatchIsAppliedAtomically(t *testing.T) {
 	whole := payload(stored(1), stored(2))
-	for n := range len(whole) - 1 { // but for the rank at its end
+	for n := range len(whole) - 1 { // the last byte is the optional rank
 		sink, k := applyBatches(t)
 		o, err := k.apply(whole[:n])
 		if holds, _ := sink.holds(); o != damaged || err == nil || holds != "" {
@@ -78,7 +78,7 @@ func TestABatchIsTakenInWholeOrNotAtAll(t *testing.T) {
 	}
 }
 
-func TestOutcomesTellTheMachine(t *testing.T) {
+func TestApplyReturnsTheOutcomeOfEachBatch(t *testing.T) {
 	_, k := applyBatches(t)
 	for _, c := range []struct {
 		payload []byte

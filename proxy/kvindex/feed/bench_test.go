@@ -15,8 +15,8 @@ func (discard) Remove([]uint64, kvindex.Tier) int { return 0 }
 func (discard) Reset()                            {}
 func (discard) SetLive(bool)                      {}
 
-// BenchmarkBatch takes a batch of one request's prefill, 64 blocks of 16 tokens and
-// as many evictions, from the socket's frames to the sink.
+// BenchmarkBatch measures one batch from the socket's frames to the sink. The batch is one
+// request's prefill: 64 blocks of 16 tokens, and 64 evictions.
 func BenchmarkBatch(b *testing.B) {
 	e := publish.Event{Kind: 0, BlockSize: 16, Medium: "GPU", SpecKind: "full_attention"}
 	list := []publish.Event{}

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// pages is an engine that has these.
+// pages returns a fake engine that serves the given pages.
 func pages(list map[string]string) Do {
 	return func(_ context.Context, _, target string) ([]byte, int, error) {
 		if body, ok := list[target]; ok {
@@ -80,7 +80,7 @@ func TestEnginesAreDiscovered(t *testing.T) {
 	}
 }
 
-func TestWhatKeepsAnEngineFromBeingDiscoveredIsSaid(t *testing.T) {
+func TestReasonForAFailedDiscoveryIsReported(t *testing.T) {
 	const on = `"enable_kv_cache_events":true,"publisher":"zmq"`
 	for _, c := range []struct{ name, page, body, want string }{
 		{"no page", "/nothing", "", "does not report"},
@@ -153,7 +153,7 @@ func TestSpecsAreRead(t *testing.T) {
 	}
 }
 
-func TestSpecsWithFaultsSayWhatWouldBeRight(t *testing.T) {
+func TestInvalidSpecsReportTheExpectedForm(t *testing.T) {
 	for value, want := range map[string]string{
 		"":                                   "want tcp://HOST:PORT",
 		"gpu-1:5557":                         `"gpu-1:5557" can't be used: want tcp://HOST:PORT to connect to, bind:tcp://*:PORT where the engine connects, ipc:///PATH, or auto`,
@@ -175,14 +175,14 @@ func TestSpecsWithFaultsSayWhatWouldBeRight(t *testing.T) {
 	}
 }
 
-func TestAllFaultsOfASpecAreNamedAtOnce(t *testing.T) {
+func TestAllErrorsInASpecAreReportedAtOnce(t *testing.T) {
 	_, err := ParseSpec("tcp://gpu-1,tcp://gpu-2:x")
 	if err == nil || !strings.Contains(err.Error(), `"tcp://gpu-1" has no port`) || !strings.Contains(err.Error(), `replay socket: "tcp://gpu-2:x"`) {
 		t.Errorf("error %v", err)
 	}
 }
 
-func TestRanksAddToThePort(t *testing.T) {
+func TestRankIsAddedToThePort(t *testing.T) {
 	for _, c := range []struct {
 		endpoint string
 		ranks    int
@@ -201,7 +201,7 @@ func TestRanksAddToThePort(t *testing.T) {
 	}
 }
 
-func TestRanksWithoutRoomAreRefused(t *testing.T) {
+func TestInvalidRanksAndEndpointsAreRejected(t *testing.T) {
 	for _, c := range []struct {
 		endpoint string
 		ranks    int

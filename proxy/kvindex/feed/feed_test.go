@@ -14,7 +14,7 @@ import (
 	"kvca/state/kvindex"
 )
 
-func TestAnEngineThatWasThereBeforeUsIsKnownInWhole(t *testing.T) {
+func TestEngineThatStartedBeforeTheFeedIsFullySynced(t *testing.T) {
 	p := engine(t, true)
 	p.Publish(payload(stored(1, 2, 3)))
 	p.Publish(payload(removed(2)))
@@ -28,7 +28,7 @@ func TestAnEngineThatWasThereBeforeUsIsKnownInWhole(t *testing.T) {
 	}
 }
 
-func TestAnEngineThatComesAfterUsIsKnownInWhole(t *testing.T) {
+func TestEngineThatStartsAfterTheFeedIsFullySynced(t *testing.T) {
 	for _, old := range []bool{false, true} {
 		events, replay := freePort(t), freePort(t)
 		absent := publisher(t, publish.Config{Endpoint: events, Bind: true, Replay: replay})
@@ -52,7 +52,7 @@ func freePort(t *testing.T) string {
 	return "tcp://" + l.Addr().String()
 }
 
-func TestOldRepliesAreReadAlike(t *testing.T) {
+func TestOldReplayFormatIsRead(t *testing.T) {
 	p := publisher(t, publish.Config{Endpoint: "tcp://127.0.0.1:0", Bind: true, Replay: "tcp://127.0.0.1:0", Topic: "kv-events", OldReplay: true})
 	for i := range uint64(3) {
 		p.Publish(payload(stored(i)))
@@ -60,7 +60,7 @@ func TestOldRepliesAreReadAlike(t *testing.T) {
 	run(t, p, nil).untilHolds("0@gpu 1@gpu 2@gpu")
 }
 
-func TestARestartIsForgottenAndLearnedAnew(t *testing.T) {
+func TestRestartResetsTheSinkAndResyncs(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, replay := range []bool{true, false} {
 		r := run(t, engine(t, replay), nil)
@@ -71,7 +71,7 @@ func TestARestartIsForgottenAndLearnedAnew(t *testing.T) {
 		r.untilHolds("0@gpu 1@gpu 2@gpu")
 		r.pub.Restart()
 		if replay {
-			r.publish(stored(7)) // before we are back
+			r.publish(stored(7)) // before the feed reconnects
 		} else {
 			r.until("back", func() bool { return r.pub.Subscribers() > 0 })
 			r.publish(stored(7))
@@ -106,7 +106,7 @@ func (r *rig) fault(kind publish.Fault, n int) {
 	}
 }
 
-func TestAGapThatNobodyCanFillIsAReset(t *testing.T) {
+func TestGapThatNoReplayCanFillCausesAReset(t *testing.T) {
 	r := run(t, engine(t, true), nil)
 	r.live()
 	r.publish(stored(1, 2))
@@ -133,7 +133,7 @@ func TestAGapWithoutAReplaySocketIsAReset(t *testing.T) {
 	}
 }
 
-func TestARingThatWrappedIsTakenAsItIs(t *testing.T) {
+func TestWrappedReplayBufferIsAcceptedAndReported(t *testing.T) {
 	p := publisher(t, publish.Config{Endpoint: "tcp://127.0.0.1:0", Bind: true, Replay: "tcp://127.0.0.1:0", Topic: "kv-events", Buffer: 2})
 	for i := range uint64(5) {
 		p.Publish(payload(stored(i)))
@@ -146,7 +146,7 @@ func TestARingThatWrappedIsTakenAsItIs(t *testing.T) {
 	}
 }
 
-func TestBatchesTwiceAndSwappedEndRight(t *testing.T) {
+func TestDuplicateAndReorderedBatchesGiveTheRightState(t *testing.T) {
 	r := run(t, engine(t, true), nil)
 	r.live()
 	r.fault(publish.Twice, 3)
@@ -161,7 +161,7 @@ func TestBatchesTwiceAndSwappedEndRight(t *testing.T) {
 	r.untilHolds("0@gpu 2@gpu")
 }
 
-func TestAReplayThatBreaksOffIsTakenUpAgain(t *testing.T) {
+func TestInterruptedReplayIsResumed(t *testing.T) {
 	p := engine(t, true)
 	if err := p.Fault(publish.ShortReplay, 2); err != nil {
 		t.Fatal(err)
@@ -176,7 +176,7 @@ func TestAReplayThatBreaksOffIsTakenUpAgain(t *testing.T) {
 	}
 }
 
-func TestGarbageIsAResetAndSaid(t *testing.T) {
+func TestGarbageCausesAResetAndIsReported(t *testing.T) {
 	r := run(t, engine(t, true), nil)
 	r.live()
 	r.publish(stored(1))
@@ -213,7 +213,7 @@ func TestASocketThatSpeaksNoZMTPIsAProblem(t *testing.T) {
 	})
 }
 
-func TestAnEngineThatConnectsToUsIsHeard(t *testing.T) {
+func TestEngineThatConnectsToABoundFeedIsReceived(t *testing.T) {
 	at := freePort(t)
 	p := publisher(t, publish.Config{Endpoint: at, Replay: "tcp://127.0.0.1:0", Topic: "kv-events"})
 	r := run(t, p, func(c *Config) { c.Endpoint, c.Bind = at, true })
@@ -222,7 +222,7 @@ func TestAnEngineThatConnectsToUsIsHeard(t *testing.T) {
 	r.untilHolds("1@gpu")
 }
 
-func TestOfTwoEnginesAtOneEndpointTheNewestIsHeard(t *testing.T) {
+func TestNewestOfTwoEnginesAtOneEndpointWins(t *testing.T) {
 	at := freePort(t)
 	first := publisher(t, publish.Config{Endpoint: at, Topic: "kv-events"})
 	r := run(t, first, func(c *Config) { c.Endpoint, c.Bind = at, true })
@@ -261,7 +261,7 @@ func TestADeadEngineIsForgotten(t *testing.T) {
 	})
 }
 
-func TestAFeedThatEndsLeavesASinkThatClaimsNothing(t *testing.T) {
+func TestStoppedFeedClearsItsSink(t *testing.T) {
 	r := run(t, engine(t, true), nil)
 	r.live()
 	r.publish(stored(1))
@@ -283,7 +283,7 @@ func TestSilenceIsNoticedThroughExpect(t *testing.T) {
 	r.until("not silent", func() bool { return !r.feed.Status().Silent })
 }
 
-func TestVoidForgets(t *testing.T) {
+func TestVoidClearsTheSink(t *testing.T) {
 	r := run(t, engine(t, true), nil)
 	r.live()
 	r.publish(stored(1))
@@ -294,7 +294,7 @@ func TestVoidForgets(t *testing.T) {
 	r.untilHolds("2@gpu")
 }
 
-func TestResyncBringsWhatTheSinkLost(t *testing.T) {
+func TestResyncRestoresWhatTheSinkLost(t *testing.T) {
 	r := run(t, engine(t, true), nil)
 	r.live()
 	r.publish(stored(1))
@@ -309,8 +309,8 @@ func TestResyncBringsWhatTheSinkLost(t *testing.T) {
 	}
 }
 
-// A worker that is kept busy has batches dropped, and gets them by a replay.
-func TestAQueueThatOverflowsIsHealed(t *testing.T) {
+// Batches are dropped while the worker is busy, and a replay recovers them.
+func TestQueueOverflowIsRepairedByAReplay(t *testing.T) {
 	p := engine(t, true)
 	slow := &slowSink{holder: newHolder(), gate: make(chan struct{})}
 	r := run(t, p, func(c *Config) { c.MaxQueue, c.Sink = 4096, slow })
@@ -348,8 +348,8 @@ func (s *slowSink) Store(e *kvindex.Stored) error {
 	return s.holder.Store(e)
 }
 
-// With a real index, what an engine stores is found by its tokens.
-func TestAnIndexIsFed(t *testing.T) {
+// With a real index as the sink, a lookup by tokens finds the blocks that an engine has stored.
+func TestFeedFillsARealIndex(t *testing.T) {
 	x, err := kvindex.New(kvindex.Config{Key: chain.Key{K0: 1, K1: 2}, MaxBytes: kvindex.MinBytes})
 	if err != nil {
 		t.Fatal(err)

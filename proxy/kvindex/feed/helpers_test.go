@@ -20,7 +20,7 @@ import (
 // holder is a sink that counts copies, as an index does.
 type holder struct {
 	mu     sync.Mutex
-	copies map[string]int // of a hash in a tier
+	copies map[string]int // by block hash and storage medium
 	resets int
 	live   bool
 }
@@ -67,7 +67,7 @@ func (h *holder) SetLive(live bool) {
 	h.live = live
 }
 
-// holds is what is known, in order; and whether that counts.
+// holds returns the sorted blocks in the sink, and whether the sink is live.
 func (h *holder) holds() (string, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -86,7 +86,7 @@ func clearedEvent() publish.Event { return publish.Event{Kind: kvevent.Cleared} 
 
 var clock float64
 
-// payload is a batch as vLLM sends it; no two are the same, since a time is in it.
+// payload returns a batch as vLLM sends it. Each has a different timestamp, so no two are equal.
 func payload(events ...publish.Event) []byte {
 	clock++
 	return publish.AppendBatch(nil, publish.VLLM(), &publish.Batch{Time: clock, HasRank: true, Events: events})
@@ -111,7 +111,7 @@ func publisher(t *testing.T, c publish.Config) *publish.Publisher {
 	return p
 }
 
-// engine binds both sockets; replay says whether there is the second.
+// engine starts a publisher that binds its event socket, and also a replay socket if replay is set.
 func engine(t *testing.T, replay bool) *publish.Publisher {
 	c := publish.Config{Endpoint: "tcp://127.0.0.1:0", Bind: true, Topic: "kv-events"}
 	if replay {
@@ -120,7 +120,7 @@ func engine(t *testing.T, replay bool) *publish.Publisher {
 	return publisher(t, c)
 }
 
-// run starts a feed of p; change may alter its configuration.
+// run starts a feed that subscribes to p. change may edit its configuration.
 func run(t *testing.T, p *publish.Publisher, change func(*Config)) *rig {
 	t.Helper()
 	r := &rig{t: t, pub: p, sink: newHolder()}
@@ -144,7 +144,7 @@ func run(t *testing.T, p *publish.Publisher, change func(*Config)) *rig {
 
 func (r *rig) publish(events ...publish.Event) { r.pub.Publish(payload(events...)) }
 
-// until waits for what other goroutines do.
+// until waits up to 20 s for ok to return true.
 func (r *rig) until(what string, ok func() bool) {
 	r.t.Helper()
 	for begin := time.Now(); !ok(); time.Sleep(time.Millisecond) {
@@ -155,7 +155,7 @@ func (r *rig) until(what string, ok func() bool) {
 	}
 }
 
-// live waits until the source is synced with an engine that is listened to.
+// live waits until the feed is subscribed to the engine and in sync with it.
 func (r *rig) live() {
 	r.t.Helper()
 	r.until("live", func() bool {

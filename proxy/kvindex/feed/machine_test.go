@@ -9,11 +9,11 @@ import (
 	"time"
 )
 
-// script drives a machine by lines of text and records what it does.
+// script drives the feed's state machine with a text of inputs, and records its actions.
 //
-// Inputs: "up", "down", "3" (live batch 3), "3x" (another batch 3), "r3" (batch 3 of
-// the replay), "end", "fail", "lost", "void", "resync", "+2s", "expect". Payloads that begin
-// with "bad" can't be read, with "clear" forget.
+// The inputs are "up", "down", "3" (live batch 3), "3x" (a different batch 3), "r3" (batch 3 of the
+// replay), "end", "fail", "lost", "void", "resync", "+2s" and "expect". A payload that begins with
+// "bad" is unreadable, and one that begins with "clear" clears all blocks.
 type script struct {
 	t   *testing.T
 	m   *machine
@@ -88,7 +88,7 @@ func (s *script) word(w string) {
 	}
 }
 
-// wait lets time pass, with a tick at each deadline.
+// wait advances the clock, and ticks the machine at each of its deadlines.
 func (s *script) wait(d time.Duration) {
 	until := s.now + d
 	for range 1000 {
@@ -122,7 +122,7 @@ type machineCase struct {
 	in     string
 	want   string
 	mode   mode
-	doubt  string // part of the problem; empty: none
+	doubt  string // a substring of the expected problem; empty for none
 }
 
 func (c machineCase) run(t *testing.T) {
@@ -342,7 +342,7 @@ func TestWithoutReplaySocket(t *testing.T) {
 	}
 }
 
-func TestNumbersThatFallAgainAndAgainAreNotReplayedEachTime(t *testing.T) {
+func TestRepeatedSequenceNumberDropsDoNotEachCauseAReplay(t *testing.T) {
 	s := newScript(t, true)
 	s.play("up end 0")
 	for range 20 {
@@ -356,7 +356,7 @@ func TestNumbersThatFallAgainAndAgainAreNotReplayedEachTime(t *testing.T) {
 	}
 }
 
-func TestAReplayThatComesAfterAllBeginsAnew(t *testing.T) {
+func TestLateSuccessfulReplayResyncsFromScratch(t *testing.T) {
 	s := newScript(t, true)
 	s.play("up 4 fail +500ms fail +1s fail 5")
 	if !s.m.needsReplay || s.m.mode != live {
@@ -369,16 +369,16 @@ func TestAReplayThatComesAfterAllBeginsAnew(t *testing.T) {
 	}
 }
 
-func TestReplaysThatFailBecomeRare(t *testing.T) {
+func TestFailingReplaysBackOff(t *testing.T) {
 	s := newScript(t, true)
 	s.play("up +10m")
-	asked := len(s.did) - 1 // but for live
+	asked := len(s.did) - 1 // without the "live" entry
 	if asked < 3*600/45 || asked > 3*600/30 {
 		t.Errorf("%d replays in ten minutes, want three each 30 to 45 s", asked)
 	}
 }
 
-func TestAReplayOfOneBatchATimeEnds(t *testing.T) {
+func TestReplayThatYieldsOneBatchPerRequestTerminates(t *testing.T) {
 	s := newScript(t, true)
 	s.play("up r0 end 1000")
 	for seq := uint64(1); s.m.mode == replaying; seq++ {
@@ -393,9 +393,9 @@ func TestAReplayOfOneBatchATimeEnds(t *testing.T) {
 	}
 }
 
-// A replay socket that answers with other numbers than it was asked for, at once,
-// must not be asked all the time.
-func TestUselessAnswersBecomeRare(t *testing.T) {
+// A replay socket that at once returns the wrong sequence numbers must not be queried in a tight
+// loop.
+func TestUselessReplaysBackOff(t *testing.T) {
 	for name, answers := range map[string]func(next uint64) []uint64{
 		"too high, with holes": func(next uint64) []uint64 { return []uint64{next + 3, next + 9} },
 		"too low and high":     func(next uint64) []uint64 { return []uint64{0, next + 9} },
@@ -426,7 +426,7 @@ func TestUselessAnswersBecomeRare(t *testing.T) {
 	}
 }
 
-func TestALossThatNoBatchShowsIsAResetWhereAnswersAreUseless(t *testing.T) {
+func TestLossCausesAResetIfReplaysCannotRepairIt(t *testing.T) {
 	s := newScript(t, true)
 	s.play("up r0 end 1")
 	s.did = nil
@@ -439,7 +439,7 @@ func TestALossThatNoBatchShowsIsAResetWhereAnswersAreUseless(t *testing.T) {
 	}
 }
 
-func TestAReplayThatGoesOnIsAProblemAfterTenSeconds(t *testing.T) {
+func TestLongReplayIsReportedAfterTenSeconds(t *testing.T) {
 	s := newScript(t, true)
 	s.play("up")
 	for seq := range 24 {
@@ -532,7 +532,7 @@ func TestAMessageWithoutANumberIsAProblem(t *testing.T) {
 	}
 }
 
-func TestAnIdleMachineWaitsForNothing(t *testing.T) {
+func TestIdleMachineHasNoDeadline(t *testing.T) {
 	for _, replay := range []bool{false, true} {
 		s := newScript(t, replay)
 		s.play("up end 0")

@@ -19,7 +19,7 @@ func TestOffloadedBlocksOutliveTheirGPUCopies(t *testing.T) {
 	}
 	var frames [][]byte
 	for line := range strings.FieldsSeq(string(text)) {
-		frame, _ := hex.DecodeString(line) // a bad one fails when it is applied
+		frame, _ := hex.DecodeString(line) // invalid hex fails when the frame is applied
 		frames = append(frames, frame)
 	}
 	// The self-describing batch has the hashes and tokens that the GPU's event would have.
@@ -33,7 +33,7 @@ func TestOffloadedBlocksOutliveTheirGPUCopies(t *testing.T) {
 	}
 	prompt := &kvindex.Prompt{Tokens: append(slices.Clone(onGPU.Tokens), 1)}
 
-	// A placeholder of two blocks names only the second, so the prefix has a hole.
+	// A placeholder for two blocks has only the second block's hash, so the prefix has a hole.
 	for pair, want := range [][2]int{{64, 32}, {64, 32}, {0, 0}, {128, 64}} {
 		index, err := kvindex.New(kvindex.Config{Key: chain.DeriveKey("test"), MaxBytes: kvindex.MinBytes})
 		if err != nil {

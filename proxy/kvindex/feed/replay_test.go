@@ -11,7 +11,7 @@ import (
 	"kvca/proxy/kvindex/kvevent"
 )
 
-// recorded are replays of a real engine.
+// recorded returns replays that were recorded from a real engine.
 func recorded(t testing.TB) map[string][][][]byte {
 	data, err := os.ReadFile("testdata/replay.json")
 	if err != nil {
@@ -103,7 +103,7 @@ func TestReplaysOfAllFormsAreRead(t *testing.T) {
 	}
 }
 
-// FuzzReply cuts data into frames of the lengths that its first bytes say.
+// FuzzReply splits data into frames, whose lengths are given by its first bytes.
 func FuzzReply(f *testing.F) {
 	for _, messages := range recorded(f) {
 		for _, m := range messages {

@@ -14,15 +14,15 @@ import (
 	"pgregory.net/rapid"
 )
 
-// simEngine is what an engine is to a feed: numbered batches, a ring of the last
-// ones, and the blocks that it holds.
+// simEngine models an engine as a feed sees it: numbered batches, a ring buffer of the latest ones,
+// and the blocks that it holds.
 type simEngine struct {
 	life  int
 	next  uint64
 	holes int
 	ring  []batch
 	room  int
-	held  map[int]uint64 // block: the batch that announced it
+	held  map[int]uint64 // for each block, the batch that announced it
 }
 
 // publish announces changes: "+3 -4", or "clear".
@@ -45,7 +45,7 @@ func (e *simEngine) publish(text string) batch {
 	return b
 }
 
-// from is what a replay brings.
+// from returns the batches of a replay that starts at seq.
 func (e *simEngine) from(seq uint64) []batch {
 	i := slices.IndexFunc(e.ring, func(b batch) bool { return b.seq >= seq })
 	if i < 0 {
@@ -54,17 +54,16 @@ func (e *simEngine) from(seq uint64) []batch {
 	return slices.Clone(e.ring[i:])
 }
 
-// world is an engine, a channel that harms what it carries, and a machine with its
-// sink.
+// world is an engine, an unreliable channel, and the feed's state machine with its sink.
 type world struct {
 	t       *rapid.T
 	m       *machine
 	now     time.Duration
 	engine  simEngine
 	up      bool
-	wire    []batch // sent, not arrived
-	maimed  bool    // something was lost that no replay brings back
-	unseen  bool    // so was the last batch of this connection, which only a later one could show
+	wire    []batch // sent, but not yet delivered
+	maimed  bool    // something was lost that no replay can recover
+	unseen  bool    // the connection's last batch was lost, which only a later one reveals
 	replays struct {
 		id      uint64
 		answers []batch
@@ -73,11 +72,11 @@ type world struct {
 
 	// The sink.
 	blocks map[int]bool
-	since  uint64 // batch after the last reset
+	since  uint64 // the first batch after the last reset
 	resets int
 	lifeOf int // the process whose batch was applied last
 	isLive bool
-	ahead  bool // since is to be set
+	ahead  bool // the next applied batch sets since
 }
 
 func newWorld(t *rapid.T) *world {
@@ -89,7 +88,7 @@ func newWorld(t *rapid.T) *world {
 	}
 	c.setDefaults()
 	w.m = newMachine(c, w, 0)
-	w.m.longReplay = 1 // the channel loses pieces of any replay
+	w.m.longReplay = 1 // the channel can lose parts of any replay
 	w.ahead, w.since = true, math.MaxUint64
 	return w
 }
@@ -142,9 +141,9 @@ func (w *world) cancelReplay() { w.replays.open = false }
 func (w *world) actions() map[string]func(*rapid.T) {
 	return map[string]func(*rapid.T){
 		"publish": func(t *rapid.T) { w.publish(w.events(t)) },
-		"hole": func(t *rapid.T) { // the number is used up, nobody ever sees the batch
+		"hole": func(t *rapid.T) { // uses up a sequence number without sending the batch
 			if w.engine.holes++; w.engine.holes > maxTries {
-				return // of a ring of holes not all is asked for
+				return // the feed does not request every batch of a ring with many holes
 			}
 			w.unseen = true
 			w.engine.publish(w.events(t))
@@ -159,7 +158,8 @@ func (w *world) actions() map[string]func(*rapid.T) {
 		"lose": func(t *rapid.T) {
 			if len(w.wire) > 0 {
 				i := rapid.IntRange(0, len(w.wire)-1).Draw(t, "which")
-				w.unseen = w.unseen || w.wire[i].seq == w.engine.next-1 // after a swap the newest is not the last
+				// After a swap, the newest batch may not be the last one on the wire.
+				w.unseen = w.unseen || w.wire[i].seq == w.engine.next-1
 				w.wire = slices.Delete(w.wire, i, i+1)
 			}
 		},
@@ -210,7 +210,7 @@ func (w *world) events(t *rapid.T) string {
 			words = append(words, fmt.Sprint("+", block))
 		}
 		if len(words) == 2 && words[0][1:] == words[1][1:] {
-			words = words[:1] // an engine names a block once
+			words = words[:1] // a batch mentions each block once
 		}
 		if len(words) == 3 && (words[0][1:] == words[2][1:] || words[1][1:] == words[2][1:]) {
 			words = words[:2]
@@ -238,9 +238,8 @@ func (w *world) deliver(n int) {
 	}
 }
 
-// mistakable reports whether b is of another process than the batch applied last,
-// has the number that would have come next, and nobody can be asked: that can't be
-// told.
+// mistakable reports whether b comes from a restarted engine but has the next expected sequence
+// number. Without a replay socket, the feed cannot detect that restart.
 func (w *world) mistakable(b batch) bool {
 	return w.m.resumed && b.seq == w.m.next && w.lifeOf != w.engine.life
 }
@@ -291,8 +290,8 @@ func (w *world) wait(d time.Duration) {
 	}
 }
 
-// calm lets the channel carry all, until nothing is left to settle. The engine may
-// have fallen silent.
+// calm makes the channel reliable, and runs until the state has settled. If silent is set, the
+// engine publishes nothing more.
 func (w *world) calm(silent bool) {
 	w.connect()
 	for range 100 {
@@ -332,8 +331,8 @@ func (w *world) check() {
 	}
 }
 
-// Whatever the channel did, once it is calm a sink holds what its engine holds, or
-// was reset and holds what was announced since; never a block too many.
+// Once the channel is reliable again, the sink holds what the engine holds. If the sink was reset,
+// it holds what was announced since then. It never holds a block that the engine lacks.
 func TestStateIsRightOrReset(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(t)

@@ -12,7 +12,7 @@ import (
 	"kvca/proxy/kvindex/kvevent"
 )
 
-// allocated is how many bytes f allocates.
+// allocated returns the number of bytes that f allocates.
 func allocated(f func()) uint64 {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -21,9 +21,9 @@ func allocated(f func()) uint64 {
 	return after.TotalAlloc - before.TotalAlloc
 }
 
-// Counts are announced before what they count; an attacker announces more than
-// there is.
-func TestAnnouncedCountsAreNotBelieved(t *testing.T) {
+// MessagePack sends each count before its elements, so a malicious payload can claim more elements
+// than it has.
+func TestDeclaredCountsAreNotTrusted(t *testing.T) {
 	const most = 256 << 10
 	for what, payload := range map[string]string{
 		"batch of 2^32":          "ddffffffff",
@@ -59,7 +59,7 @@ func TestAnnouncedCountsAreNotBelieved(t *testing.T) {
 func TestDeepNestingCostsNothing(t *testing.T) {
 	longtest.SkipIfShort(t)
 	const depth = 1 << 20
-	// A recursion of this depth needs more stack than that, and ends the process.
+	// Recursion to this depth would exceed the stack limit and crash the process.
 	defer debug.SetMaxStack(debug.SetMaxStack(1 << 20))
 	for what, level := range map[string]string{"arrays": "\x91", "maps": "\x81\xa1k", "both": "\x91\x81\xa1k"} {
 		deep := append(bytes.Repeat([]byte(level), depth), 0xc0)
@@ -82,8 +82,8 @@ func TestDeepNestingCostsNothing(t *testing.T) {
 	}
 }
 
-// The densest payloads of each kind of memory that there is. About 16 bytes a byte;
-// the race detector allocates twice where memory grows.
+// These are the densest payloads for each kind of allocation. They cost about 16 bytes of memory
+// per payload byte, and the race detector doubles allocations that grow.
 func TestMemoryIsASmallMultipleOfThePayload(t *testing.T) {
 	const n = 1 << 20
 	array := func(n int) []byte { return []byte{0xdd, byte(n >> 24), byte(n >> 16), byte(n >> 8), byte(n)} }
@@ -117,7 +117,8 @@ func TestEventsBeyondTheBoundAreDamaged(t *testing.T) {
 	}
 }
 
-// batch is what an engine that has just prefilled sends: n events of so many blocks.
+// batch returns what an engine sends after a prefill: the given number of events, each with the
+// given number of blocks.
 func batch(events, blocks int) *publish.Batch {
 	b := &publish.Batch{Time: 1.5, HasRank: true}
 	for i := range events {
@@ -150,7 +151,7 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 	}
 }
 
-func TestMemoryOfAnUnusualBatchIsGivenBack(t *testing.T) {
+func TestMemoryOfAnUnusuallyLargeBatchIsReleased(t *testing.T) {
 	var d kvevent.Decoder
 	huge, small := publish.AppendBatch(nil, publish.VLLM(), batch(2, 30_000)), publish.AppendBatch(nil, publish.VLLM(), batch(1, 1))
 	heap := func() uint64 {

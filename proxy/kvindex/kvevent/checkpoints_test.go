@@ -10,7 +10,8 @@ import (
 	"kvca/state/kvindex"
 )
 
-// A block's hash is its place in a binary tree of prompts: its parent is hash/2, and 1 is the first block.
+// A block's hash is its index in a binary tree of prompts. Its parent is hash/2, and 1 is the first
+// block.
 const (
 	treeBlocks = 64
 	mainTokens = 4

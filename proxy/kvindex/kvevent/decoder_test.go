@@ -15,11 +15,11 @@ import (
 	"kvca/state/kvindex"
 )
 
-// pack is MessagePack of Go values, in hex: nil, bool, int, uint64, float64, string,
-// []byte, and lists ([]any) and maps (pairs) of these.
+// pack returns the MessagePack encoding of v in hex. It supports nil, bool, int, uint64, float64,
+// string, []byte, and lists ([]any) and maps (pairs) of these.
 func pack(v any) string { return hex.EncodeToString(appendAny(nil, v)) }
 
-// pairs is a map in an order of its own: a key, a value, a key and so on.
+// pairs is an ordered map, as alternating keys and values.
 type pairs []any
 
 func appendAny(dst []byte, v any) []byte {
@@ -46,7 +46,7 @@ func appendAny(dst []byte, v any) []byte {
 
 type list = []any
 
-// storedArray is a stored event in an array, with all that the newest array has.
+// storedArray returns a BlockStored event in array form, with all fields of the newest format.
 func storedArray() list {
 	return list{
 		"BlockStored",
@@ -81,7 +81,7 @@ func TestStoredArraysOfAnyLength(t *testing.T) {
 			3:  func() { want.Stored.Tokens = []uint32{1, 200, 70000, 4} },
 			4:  func() { want.Stored.BlockSize = 2 },
 			6:  func() { want.Stored.Tier, want.Tier = kvindex.CPU, kvindex.CPU },
-			5:  func() { want.Stored.LoRA = "\x00lora_id 3" }, // the base model's blocks are others
+			5:  func() { want.Stored.LoRA = "\x00lora_id 3" }, // distinct from the base model's blocks
 			7:  func() { want.Stored.LoRA = "sql" },
 			8:  func() { want.Stored.Extras = []uint64{kvindex.MixExtra(0, "img", -1), 0} },
 			9:  func() { want.Group = 2 },
@@ -144,7 +144,7 @@ func TestCopiesLeftAreRead(t *testing.T) {
 	}
 }
 
-func TestHashesOfAllFormsMeet(t *testing.T) {
+func TestAllHashEncodingsDecodeToTheSameValue(t *testing.T) {
 	digest := append(make([]byte, 24), 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xfb)
 	for _, form := range []any{-5, uint64(math.MaxUint64 - 4), digest} {
 		e := onlyEvent(t, list{"BlockStored", list{form}, form, list{}, 16})
@@ -154,7 +154,7 @@ func TestHashesOfAllFormsMeet(t *testing.T) {
 	}
 }
 
-func TestMediumNamesTheTier(t *testing.T) {
+func TestMediumSelectsTheTier(t *testing.T) {
 	for medium, want := range map[any]kvindex.Tier{
 		nil: kvindex.GPU, "GPU": kvindex.GPU, "gpu": kvindex.GPU, "Cpu_Pinned": kvindex.CPU, "CPU": kvindex.CPU,
 		"STORAGE": kvindex.SSD, "FS": kvindex.SSD, "OBJ": kvindex.Remote, "EXTERNAL": kvindex.Remote, "what": kvindex.Remote,
@@ -174,9 +174,9 @@ func TestLocalityOtherThanLocalIsRemote(t *testing.T) {
 	}
 }
 
-// Extra keys are an adapter, media and a salt in one list; what is what depends on
-// the place and on what else the event says.
-func TestExtraKeysAreTakenApart(t *testing.T) {
+// The extra keys hold an adapter, media and a salt in one list. Their meaning depends on their
+// position and on the event's other fields.
+func TestExtraKeysAreParsed(t *testing.T) {
 	img, bare := kvindex.MixExtra(0, "img", -3), kvindex.MixExtra(0, "img", 0)
 	embeds := kvindex.MixExtra(0, "\x00prompt_embeds", 0x0102030405060708)
 	for _, row := range []struct {
@@ -212,8 +212,8 @@ func TestExtraKeysAreTakenApart(t *testing.T) {
 	}
 }
 
-// Extras of a kind that nobody knows yet must not make different blocks equal.
-func TestUnknownExtraKeysStillTellBlocksApart(t *testing.T) {
+// Extra keys of an unknown kind must not make different blocks equal.
+func TestUnknownExtraKeysStillDistinguishBlocks(t *testing.T) {
 	seen := map[uint64]any{0: nil}
 	for _, key := range (list{5, 6, list{"mm", "x", 1}, list{"mm", "x", 2}, list{1, 2}, pairs{"k", 1}, true, []byte("d")}) {
 		e := onlyEvent(t, list{"BlockStored", list{1}, 9, list{1, 2}, 2, nil, nil, nil, list{list{key}}})
@@ -232,14 +232,14 @@ func TestSGLangsMapCarriesTheSalt(t *testing.T) {
 	if e.Stored.Salt != "s1" || e.Stored.LoRA != "" {
 		t.Errorf("got %+v", e.Stored)
 	}
-	// A run with a parent has its parent's.
+	// Blocks with a parent inherit its salt, so the event has none.
 	e = onlyEvent(t, list{"BlockStored", list{-5}, 4, list{10, 11}, 2, nil, "GPU", pairs{"cache_salt", "s1"}})
 	if e.Stored.Salt != "" {
 		t.Errorf("a child has the salt %q", e.Stored.Salt)
 	}
 }
 
-// SGLang has sent maps since September 2026, with the salt as a member of its own.
+// SGLang has sent maps since September 2026, with the salt as a separate field.
 func TestSGLangsMapsHaveTheirSalt(t *testing.T) {
 	stored := pairs{"type", "BlockStored", "block_hashes", list{1}, "parent_block_hash", nil, "token_ids", list{5, 6}, "block_size", 2}
 	for want, more := range map[string]pairs{
@@ -257,9 +257,9 @@ func TestSGLangsMapsHaveTheirSalt(t *testing.T) {
 	}
 }
 
-// An image's tokens are beyond 32 bits there. They must neither end the engine's index nor
-// look like text.
-func TestTokensOfImagesAreTakenForMedia(t *testing.T) {
+// SGLang's image tokens exceed 32 bits. They must neither break the engine's index nor look like
+// text.
+func TestImageTokensAreTreatedAsMedia(t *testing.T) {
 	image := uint64(1_000_000 + 1<<61 + 77)
 	got := onlyEvent(t, pairs{"type", "BlockStored", "block_hashes", list{1}, "token_ids", list{5, image, image + 1, 6}, "block_size", 4}).Stored.Tokens
 	if len(got) != 4 || got[0] != 5 || got[3] != 6 || got[1] < 1<<31 || got[2] < 1<<31 || got[1] == got[2] {
@@ -288,7 +288,7 @@ func TestPlaceholderOfAnOffloadedBlockIsRead(t *testing.T) {
 	}
 }
 
-func TestUnknownTagIsPassedOver(t *testing.T) {
+func TestUnknownTagIsSkipped(t *testing.T) {
 	for _, unknown := range (list{list{"BlockMoved", 1, list{2}}, pairs{"block_hashes", "odd", "type", "BlockMoved"}, list{"BlockMoved"}}) {
 		b := decode(t, new(kvevent.Decoder), inBatch(pack(unknown), pack(list{"AllBlocksCleared"})))
 		if b.Skipped != 1 || b.Damaged != 0 || len(b.Events) != 1 || b.Events[0].Kind != kvevent.Cleared {
@@ -297,7 +297,7 @@ func TestUnknownTagIsPassedOver(t *testing.T) {
 	}
 }
 
-// malformed are events whose end can be found but not what they say.
+// malformed returns events that are valid MessagePack but have invalid content.
 func malformed() map[string]any {
 	removed := func(fields ...any) list { return append(list{"BlockRemoved"}, fields...) }
 	stored := func(i int, v any) list {
@@ -365,7 +365,7 @@ func TestDamagedEventLeavesItsNeighboursWhole(t *testing.T) {
 	}
 }
 
-func TestRestOfACutBatchIsDamaged(t *testing.T) {
+func TestRestOfATruncatedBatchIsDamaged(t *testing.T) {
 	event := pack(storedArray())
 	whole := inBatch(event, event, event)
 	first := len(inBatch()) - 2 + len(event) // digits up to the second event
@@ -377,7 +377,7 @@ func TestRestOfACutBatchIsDamaged(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoBatchIsRefused(t *testing.T) {
+func TestPayloadThatIsNotABatchIsRejected(t *testing.T) {
 	for what, payload := range map[string]any{
 		"nothing": nil, "a number": 5, "a map": pairs{"ts", 1.5}, "an empty list": list{}, "only a time": list{1.5},
 		"not a time": list{"x", list{}}, "no events": list{1.5, 5},
@@ -430,7 +430,7 @@ func TestDecoderKeepsNothingOfTheBatchBefore(t *testing.T) {
 	}
 }
 
-// Events lie in one piece of memory; growing it must not spoil those before.
+// All events of a batch share one buffer. Growing it must not corrupt earlier events.
 func TestEventsKeepTheirBlocksWhileOthersAreRead(t *testing.T) {
 	var events []string
 	for i := range 15 {
@@ -453,7 +453,7 @@ func TestEventsKeepTheirBlocksWhileOthersAreRead(t *testing.T) {
 	}
 }
 
-func TestProblemNamesTheField(t *testing.T) {
+func TestProblemReportsTheField(t *testing.T) {
 	for field, event := range map[string]any{
 		"token_ids": malformed()["token is negative"], "block_hashes": malformed()["no hashes"],
 		"extra_keys": malformed()["too few extra keys"], "remaining_copy_counts": malformed()["too few copies left"],

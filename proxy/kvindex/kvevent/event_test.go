@@ -22,7 +22,7 @@ func removedIn(group int) *kvevent.Event {
 	return &kvevent.Event{Kind: kvevent.Removed, Group: group, Hashes: []uint64{1}}
 }
 
-// step is an event and what is expected of it.
+// step is an event with the expected results of Filter.
 type step struct {
 	event        *kvevent.Event
 	apply, reset bool
@@ -106,8 +106,8 @@ func TestMainGroupIsFound(t *testing.T) {
 	}
 }
 
-// What is in the index must always be the main group's, and a source that keeps to
-// its kinds settles.
+// The index must hold only blocks of the main cache group. If each group keeps its attention type,
+// the choice of the main group must settle.
 func TestIndexHoldsOneGroupOnly(t *testing.T) {
 	kinds := []string{"full_attention", "sliding_window", "mamba", ""}
 	rapid.Check(t, func(t *rapid.T) {

@@ -1,7 +1,7 @@
 package kvevent
 
-// Main is the main group, -1 while there is none.
+// Main returns the main group, or -1 while there is none.
 func (g *Groups) Main() int { return g.main - 1 }
 
-// Tracked is how many entries the tracker has.
+// Tracked returns the number of entries in the tracker.
 func (c *Checkpoints) Tracked() int { return len(c.blocks) + len(c.copies) }

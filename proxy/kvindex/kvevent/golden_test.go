@@ -29,7 +29,7 @@ type wireEvent struct {
 	SpecKind  string     `json:"kv_cache_spec_kind"`
 }
 
-// hashOf is a block's name: a number, or the end of a digest.
+// hashOf converts a block hash, which is either a number or a digest whose last bytes are used.
 func hashOf(t *testing.T, v any) uint64 {
 	t.Helper()
 	s, base := "", 10
@@ -147,12 +147,12 @@ func decode(t testing.TB, d *kvevent.Decoder, payload string) *kvevent.Batch {
 	return b
 }
 
-// inBatch is a batch of the given events in hex, one rank 0.
+// inBatch returns a batch for rank 0 with the given events, all in hex.
 func inBatch(events ...string) string {
 	return "93cb3ff8000000000000" + strconv.FormatInt(int64(0x90+len(events)), 16) + strings.Join(events, "") + "00"
 }
 
-// What compiled encoders of the engines' own releases write.
+// These payloads were written by the encoders of the engines' own releases.
 func TestGoldenPayloads(t *testing.T) {
 	stored := func(s kvindex.Stored, group int, kind string) kvevent.Event {
 		return kvevent.Event{Stored: s, Tier: s.Tier, Group: group, SpecKind: kind}

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestBanShrinksAfterRightPredictions(t *testing.T) {
+func TestBanBackoffResetsAfterCorrectPredictions(t *testing.T) {
 	c := newAccuracy()
 	wrong := func(n int, now time.Duration) (ban time.Duration) {
 		for range n {

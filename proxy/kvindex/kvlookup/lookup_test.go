@@ -14,7 +14,8 @@ import (
 
 const testBlockSize = 64
 
-// tokenRequest returns what the token service is asked for a chat of a system prompt and these messages. rest follows them.
+// tokenRequest returns the token service's request for a chat with a system prompt and these
+// messages. rest holds the fields after the messages.
 func tokenRequest(t *testing.T, rest string, texts ...string) tokens.Request {
 	messages := `{"role":"system","content":"Be brief."}`
 	for i, text := range texts {
@@ -31,7 +32,7 @@ func tokenRequest(t *testing.T, rest string, texts ...string) tokens.Request {
 	return q.request
 }
 
-func TestTokensAreKeptForTheOwnConversationWhereverAMessageEnds(t *testing.T) {
+func TestCachedTokensMatchOnlyTheirOwnConversationAtAnyLength(t *testing.T) {
 	for _, rest := range []string{"", `,"unknown_field":1`} {
 		for length := range 2 * testBlockSize {
 			question := strings.Repeat("q", length+1)

@@ -28,7 +28,7 @@ func qwen3(t testing.TB) *Model {
 	return m
 }
 
-// rendered is a request to vLLM with the tokens that it made of it.
+// rendered is a request to vLLM, with the tokens that vLLM produced for it.
 type rendered struct {
 	Name     string          `json:"name"`
 	Endpoint string          `json:"endpoint"`
@@ -36,7 +36,7 @@ type rendered struct {
 	Tokens   []uint32        `json:"tokens"`
 }
 
-func TestTokensAreThoseOfVLLM(t *testing.T) {
+func TestTokensMatchVLLM(t *testing.T) {
 	data, err := os.ReadFile("testdata/rendered.json")
 	if err != nil {
 		t.Fatal(err)
@@ -59,7 +59,7 @@ func TestTokensAreThoseOfVLLM(t *testing.T) {
 	}
 }
 
-// small opens the folder of a model with few tokens, with these files changed.
+// small opens the directory of a model with a tiny vocabulary, after replacing the given files.
 func small(t *testing.T, files map[string]string) (*Model, error) {
 	t.Helper()
 	dir := t.TempDir()
@@ -128,7 +128,7 @@ func TestRequestsWithToolsHaveTheirTemplate(t *testing.T) {
 	}
 }
 
-func TestWhatCannotBeToldIsUnsupported(t *testing.T) {
+func TestRequestsThatCannotBeTokenizedLocallyAreUnsupported(t *testing.T) {
 	plain, err := small(t, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -164,7 +164,7 @@ func TestWhatCannotBeToldIsUnsupported(t *testing.T) {
 	}
 }
 
-func TestMalformedRequestsAreErrorsOfTheirOwn(t *testing.T) {
+func TestMalformedRequestsHaveDistinctErrors(t *testing.T) {
 	m, err := small(t, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -211,7 +211,7 @@ func BenchmarkChat32kB(b *testing.B) {
 	}
 }
 
-func TestOrderIsThatOfTheTemplate(t *testing.T) {
+func TestOrderOfSystemAndToolsFollowsTheTemplate(t *testing.T) {
 	const system, tools = `{{ messages[0]["content"] }}`, `{% for t in tools %}{{ t | tojson }}{% endfor %}`
 	for template, want := range map[string]cbr.Order{
 		system + tools: cbr.SystemFirst, tools + system: cbr.ToolsFirst, system: cbr.DefaultOrder, tools: cbr.DefaultOrder,

@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// golden is a template, a request, and the prompt that the reference made of both.
+// golden is a template, a request, and the prompt that the reference implementation rendered.
 type golden struct {
-	Template string  `json:"template"` // a file
+	Template string  `json:"template"` // a file name
 	Case     string  `json:"case"`
 	Body     string  `json:"body"`
 	Format   string  `json:"format"`

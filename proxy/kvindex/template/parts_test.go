@@ -14,7 +14,7 @@ import (
 	"kvca/proxy/kvindex/template/jinja"
 )
 
-// renderRemembering is Render by way of the remembered parts.
+// renderRemembering is like Render, but uses the cache of parsed request parts.
 func (t *Template) renderRemembering(body []byte, salt string) (string, error) {
 	request, err := ReadRequest(bodyfilter.Text{Data: body}, salt)
 	if err != nil {
@@ -23,8 +23,8 @@ func (t *Template) renderRemembering(body []byte, salt string) (string, error) {
 	return t.RenderRequest(request, len(body))
 }
 
-// checkRememberedParts mixes the requests of a golden file: each turn keeps the conversation or cuts it, adds messages of any request,
-// and takes the tools and options of another.
+// checkRememberedParts mixes the requests of a golden file. Each turn keeps or truncates the
+// conversation, adds messages from any request, and takes the tools and options of another.
 func checkRememberedParts(t *testing.T, path string) {
 	t.Helper()
 	templates, bodies := map[string]*Template{}, map[string]bool{}
@@ -35,7 +35,7 @@ func checkRememberedParts(t *testing.T, path string) {
 		bodies[g.Body] = true
 	})
 	request := rapid.Map(rapid.SampledFrom(slices.Sorted(maps.Keys(bodies))), func(body string) (members map[string]json.RawMessage) {
-		_ = json.Unmarshal([]byte(body), &members) // the golden tests read them all
+		_ = json.Unmarshal([]byte(body), &members) // the golden tests check that all bodies parse
 		return members
 	})
 	for name, tmpl := range templates {
@@ -58,9 +58,9 @@ func checkRememberedParts(t *testing.T, path string) {
 	}
 }
 
-func TestRememberedPartsChangeNoPrompt(t *testing.T) { checkRememberedParts(t, "testdata/vllm.jsonl") }
+func TestCachedPartsChangeNoPrompt(t *testing.T) { checkRememberedParts(t, "testdata/vllm.jsonl") }
 
-func TestRememberedPartsChangeNoPromptOfRealTemplates(t *testing.T) {
+func TestCachedPartsChangeNoPromptOfRealTemplates(t *testing.T) {
 	path := os.Getenv("KVCA_RENDER_GOLD")
 	if path == "" {
 		t.Skip("KVCA_RENDER_GOLD names no file: .ci/testdata makes one")
@@ -68,7 +68,7 @@ func TestRememberedPartsChangeNoPromptOfRealTemplates(t *testing.T) {
 	checkRememberedParts(t, path)
 }
 
-func TestKeptJSONFollowsTheFiltersArguments(t *testing.T) {
+func TestCachedJSONFollowsTheFiltersArguments(t *testing.T) {
 	tmpl := mustCompile(t, `{{ tools[0] | tojson(indent=indent) }}`)
 	for _, indent := range []string{"null", "null", "2", `"\t"`, "null"} {
 		body := []byte(`{"messages":[],"tools":[{"function":{"name":"f"}}],"chat_template_kwargs":{"indent":` + indent + `}}`)
@@ -95,7 +95,7 @@ func TestPartsAreSharedOnlyWithinASalt(t *testing.T) {
 	}
 }
 
-func TestEqualMessagesAreNotTheSame(t *testing.T) {
+func TestEqualCachedMessagesAreDistinctObjects(t *testing.T) {
 	tmpl := mustCompile(t, `{{ messages[0] is sameas messages[1] }}`)
 	const hello = `{"role":"user","content":"hello"}`
 	if got, err := tmpl.renderRemembering([]byte(`{"messages":[`+hello+`,`+hello+`]}`), ""); got != "False" {

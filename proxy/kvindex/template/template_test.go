@@ -22,7 +22,7 @@ func mustCompile(t testing.TB, source string) *Template {
 	return tmpl
 }
 
-func TestWhatOnlyTheEngineKnowsIsUnsupported(t *testing.T) {
+func TestRequestsThatOnlyTheEngineCanRenderAreUnsupported(t *testing.T) {
 	tmpl := mustCompile(t, show)
 	for name, body := range map[string]string{
 		"image":           `{"messages":[{"role":"user","content":[{"type":"image_url","image_url":{"url":"x"}}]}]}`,
@@ -63,7 +63,7 @@ func TestClientsVariablesComeBeforeSpecialTokens(t *testing.T) {
 	}
 }
 
-func TestDateIsThatOfTheRendering(t *testing.T) {
+func TestDateIsTheTimeOfRendering(t *testing.T) {
 	tmpl := mustCompile(t, `{{ strftime_now("%d %b %Y") }}`)
 	tmpl.now = func() time.Time { return time.Date(2027, 1, 2, 3, 4, 5, 0, time.UTC) }
 	out, err := tmpl.Render([]byte(`{"messages":[]}`))

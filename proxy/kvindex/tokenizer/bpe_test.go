@@ -41,7 +41,7 @@ func TestNextTurnTokenizesItsLastMessageOnly(t *testing.T) {
 	}
 }
 
-func TestPieceThatFailedIsNotRemembered(t *testing.T) {
+func TestPieceThatFailedIsNotCached(t *testing.T) {
 	tok := small(t)
 	steps, failed := tok.steps, errors.New("took too long")
 	tok.steps = []step{func(string, func(string)) error { return failed }}
@@ -55,9 +55,8 @@ func TestPieceThatFailedIsNotRemembered(t *testing.T) {
 	}
 }
 
-// Whatever is remembered and forgotten, tokens are the same as from a tokenizer that
-// remembers nothing.
-func TestRememberedPiecesChangeNoToken(t *testing.T) {
+// Whatever the cache holds or evicts, the tokens must equal those from a tokenizer without a cache.
+func TestCachedPiecesChangeNoToken(t *testing.T) {
 	const limit = 4 << 10
 	tok, forgetful := small(t), small(t)
 	forgetful.pieces = memo.New[[]uint32](0)

@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// folder is where the tokenizers of real models are, each a folder with its
-// tokenizer.json: qwen3, llama3_1, deepseek_v3, gptoss. See testdata/README.md.
+// folder returns the directory with a real model's tokenizer.json. The models are qwen3, llama3_1,
+// deepseek_v3 and gptoss. See testdata/README.md.
 func folder(t testing.TB, model string) string {
 	t.Helper()
 	dir := os.Getenv("KVCA_TOKENIZERS")
@@ -33,8 +33,7 @@ func loaded(t testing.TB, model string) *Tokenizer {
 	return tok
 }
 
-// golden is a string with the tokens that the reference gave for it, and those with
-// the model's special tokens around.
+// golden is a string with its reference tokens, without and with the model's special tokens.
 type golden struct {
 	S   string   `json:"s"`
 	IDs []uint32 `json:"ids"`
@@ -88,8 +87,8 @@ func TestSameTokensAsReference(t *testing.T) {
 	checkGolden(t, loaded(t, "qwen3"), "testdata/qwen3.jsonl")
 }
 
-// TestSameTokensAsReferenceAtLength checks files as testdata/README.md says how to
-// make, of any number of strings, for each model.
+// The test checks a golden file of any size for each model. testdata/README.md explains how to make
+// the files.
 func TestSameTokensAsReferenceAtLength(t *testing.T) {
 	dir := os.Getenv("KVCA_TOKENIZERS_GOLD")
 	if dir == "" {

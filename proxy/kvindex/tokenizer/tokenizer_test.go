@@ -27,7 +27,7 @@ func small(t testing.TB) *Tokenizer {
 	return tok
 }
 
-// changed is the small tokenizer with a piece of its file replaced.
+// changed returns the small tokenizer, with from replaced by to in its file.
 func changed(t testing.TB, from, to string) (*Tokenizer, error) {
 	t.Helper()
 	data, err := os.ReadFile("testdata/small.json")
@@ -40,7 +40,7 @@ func changed(t testing.TB, from, to string) (*Tokenizer, error) {
 	return Read([]byte(strings.Replace(string(data), from, to, 1)))
 }
 
-func TestSmallTokenizerIsAsReference(t *testing.T) {
+func TestSmallTokenizerMatchesTheReference(t *testing.T) {
 	checkGolden(t, small(t), "testdata/small.jsonl")
 }
 
@@ -72,7 +72,7 @@ func TestWholeWordsAreTokensWhereMergesAreIgnored(t *testing.T) {
 }
 
 func TestUnknownPatternsSplitLikeKnownOnes(t *testing.T) {
-	// The same pattern in a group is one that no rule is known for.
+	// This pattern is equivalent, but the tokenizer has no built-in rule for it.
 	tok, err := changed(t, `(?i:'s|`, `(?i:'s|'S|`)
 	if err != nil {
 		t.Fatal(err)
@@ -132,7 +132,7 @@ func TestMergesWithSpaceAreReadToo(t *testing.T) {
 	checkGolden(t, tok, "testdata/small.jsonl")
 }
 
-// TestLongWordsMergeAsShortOnes holds the two ways of merging against each other.
+// The test compares the two merge algorithms, for short and for long words.
 func TestLongWordsMergeAsShortOnes(t *testing.T) {
 	b := small(t).bpe
 	rapid.Check(t, func(t *rapid.T) {
@@ -148,8 +148,8 @@ func TestLongWordsMergeAsShortOnes(t *testing.T) {
 	})
 }
 
-// TestManyMarksAreNormalizedAsFewAre checks the own normalization where the library's
-// does no more than the standard says.
+// The test compares the package's own normalization with the library's, on inputs for which the
+// library does only what the Unicode standard specifies.
 func TestManyMarksAreNormalizedAsFewAre(t *testing.T) {
 	runes := []rune("aeoAEq가\u1100\u1161\u11a8\u0300\u0301\u0323\u0345\u0308\u1e9b\u0958\u0f43\u212b\u0344")
 	for _, form := range []norm.Form{norm.NFC, norm.NFD, norm.NFKC, norm.NFKD} {

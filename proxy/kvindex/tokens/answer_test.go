@@ -18,13 +18,13 @@ import (
 	"kvca/state/cbr"
 )
 
-// captured is a file of a real engine's request and answer.
+// captured is a file with a request to a real engine and its response.
 type captured struct {
 	Request  json.RawMessage `json:"request"`
 	Response struct {
 		JSON json.RawMessage `json:"json"`
 	} `json:"response"`
-	// Some files are the response by itself.
+	// Some files have only the response.
 	JSON json.RawMessage `json:"json"`
 }
 
@@ -46,7 +46,7 @@ func load(t testing.TB, name string) (request, answer json.RawMessage) {
 
 func reader(text []byte) *answerReader { return newAnswerReader(bytes.NewReader(text), 1<<20) }
 
-// actual are the ids that the engine says it computed.
+// actual returns the token IDs that the engine reported as computed.
 func actual(t *testing.T, name string) []uint32 {
 	t.Helper()
 	_, answer := load(t, name)
@@ -93,7 +93,7 @@ func TestRealAnswersHoldTheTokensThatWereComputed(t *testing.T) {
 	}
 }
 
-func TestRealRequestsForTokensAreTheSame(t *testing.T) {
+func TestTokenizeBodiesMatchRecordedRequests(t *testing.T) {
 	for _, name := range []string{"plain", "system", "followup"} {
 		chat, _ := load(t, "chat_actual_"+name)
 		body, err := tokenizeBody(cbr.Chat, textOf(chat))
@@ -115,7 +115,7 @@ func TestRealRequestsForTokensAreTheSame(t *testing.T) {
 	}
 }
 
-func TestIDsThatAreNone(t *testing.T) {
+func TestInvalidTokenIDListsAreRejected(t *testing.T) {
 	for _, text := range []string{
 		``, `[`, `]`, `[1`, `[1,]`, `[,1]`, `[1 2]`, `[-1]`, `[1.0]`, `[1e3]`, `[01]`, `["1"]`, `[[1]]`, `[null]`, `[4294967296]`, `[99999999999]`, `{}`, `null`,
 		`[1,02,3,4,5,6,7]`, `[1,2:,3,4,5,6,7]`, `[1,2,,3,4,5,6,7]`, `[1,2,3,4,5,6,7,8,9,10,11,12,13,14,15]`,
@@ -150,7 +150,7 @@ func TestIDsReadAsOtherParsersDo(t *testing.T) {
 	})
 }
 
-func TestPlacesWithoutHashesAreRefused(t *testing.T) {
+func TestMediaPlaceholdersWithoutHashesAreRejected(t *testing.T) {
 	for _, text := range []string{
 		`{"token_ids":[1],"features":{"mm_placeholders":{"image":[{"offset":1,"length":2}]}}}`,
 		`{"token_ids":[1],"features":{"mm_hashes":{"image":["a","b"]},"mm_placeholders":{"image":[{"offset":1,"length":2}]}}}`,
@@ -174,7 +174,7 @@ func FuzzAnswer(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text []byte) {
 		_, _ = reader(text).readTokenList()
 		_, _ = reader(text).readFirstRendered()
-		// In small pieces it reads the same.
+		// Reading one byte at a time must give the same result.
 		whole, err1 := reader(text).readRendered()
 		pieces, err2 := newAnswerReader(iotest.OneByteReader(bytes.NewReader(text)), 1<<20).readRendered()
 		if (err1 == nil) != (err2 == nil) || err1 == nil && !reflect.DeepEqual(whole, pieces) {
@@ -187,8 +187,8 @@ func FuzzAnswer(f *testing.F) {
 		if err != nil {
 			return
 		}
-		// Another parser, on what both take; it ignores the case of names, so it is
-		// given no other spelling.
+		// Compare with encoding/json on input that both accept. It ignores the case of field names,
+		// so skip input with other spellings.
 		if strings.Count(strings.ToLower(string(text)), "token_ids") != bytes.Count(text, []byte("token_ids")) {
 			return
 		}

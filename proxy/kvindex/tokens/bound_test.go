@@ -16,10 +16,10 @@ import (
 	"kvca/state/cbr"
 )
 
-// endless is an engine whose answer begins with a text and never ends.
+// endless is an engine whose response starts with begin and never ends.
 type endless struct {
 	begin string
-	read  int // bytes of its answers
+	read  int // bytes read from its responses
 }
 
 func (e *endless) ID() string { return "a" }
@@ -37,7 +37,7 @@ func (e *endless) Read(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func TestAnswerThatIsMuchMoreThanThePromptIsNotRead(t *testing.T) {
+func TestResponseMuchLargerThanThePromptIsNotRead(t *testing.T) {
 	for _, begin := range []string{`{"request_id":"`, `{"token_ids":[1],"text":"`, `{"cache_salt":"`, `{"features":{"kwargs_data":"`} {
 		e := &endless{begin: begin}
 		most := int(answerBytes(2*len(hi)+4096, 0))
@@ -68,7 +68,7 @@ func TestAnswersMayBeAsLongAsTheirPromptsNeed(t *testing.T) {
 	}
 }
 
-func TestTensorsOfAPictureAreReadOver(t *testing.T) {
+func TestImageTensorsAreSkipped(t *testing.T) {
 	longtest.SkipIfShort(t)
 	picture := strings.Repeat("A", 4<<20)
 	e := &fakeEngine{id: "a", handler: always(http.StatusOK, `{"features":{"kwargs_data":{"image":["`+strings.Repeat(picture, 10)+`"]},
@@ -78,7 +78,7 @@ func TestTensorsOfAPictureAreReadOver(t *testing.T) {
 	want(t, newService(t, Config{}), r, FromRender, []uint32{1, 2, 3})
 }
 
-func TestCallsThatKeepFailingAreToldUntilOneWorks(t *testing.T) {
+func TestRepeatedCallFailuresAreReportedUntilOneSucceeds(t *testing.T) {
 	broken := false
 	inner := vllm()
 	e := &fakeEngine{id: "a", handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -123,7 +123,7 @@ func TestCallsThatRunOutOfTimeAreFailures(t *testing.T) {
 	})
 }
 
-func TestLocalThatKeepsFailingIsTold(t *testing.T) {
+func TestLocalTokenizerThatKeepsFailingIsReported(t *testing.T) {
 	s := newService(t, Config{Preference: PreferLocal, Local: withLocal(func(cbr.Endpoint, []byte) ([]uint32, error) { return nil, errors.New("no merges") })})
 	e := &fakeEngine{id: "a", handler: vllm()}
 	for i := range 3 {

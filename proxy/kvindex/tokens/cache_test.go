@@ -41,7 +41,7 @@ func TestCacheStaysWithinItsBytes(t *testing.T) {
 	})
 }
 
-func TestLeastRecentlyUsedIsForgotten(t *testing.T) {
+func TestLeastRecentlyUsedIsEvicted(t *testing.T) {
 	c := newCache(3 * entryBytes)
 	for key := range uint64(3) {
 		c.put(key+1, &entry{})
@@ -53,7 +53,7 @@ func TestLeastRecentlyUsedIsForgotten(t *testing.T) {
 	}
 }
 
-// BenchmarkTokensFromCache is what a known prompt costs.
+// BenchmarkTokensFromCache measures the cost of a cached prompt.
 func BenchmarkTokensFromCache(b *testing.B) {
 	s := New(Config{})
 	defer s.Close()

@@ -9,8 +9,8 @@ import (
 	"kvca/state/cbr"
 )
 
-// llamaCPP renders with its messages' bytes as the text of the prompt. Asked for
-// nothing, its tokenizer finds nothing.
+// llamaCPP is a fake llama.cpp whose template returns the raw messages as the prompt. Its tokenizer
+// returns no tokens for empty input.
 func llamaCPP() routes {
 	return routes{
 		"/apply-template": func(w http.ResponseWriter, _ *http.Request, body map[string]json.RawMessage) {
@@ -60,7 +60,7 @@ func TestDialects(t *testing.T) {
 		engine     http.Handler
 		source     string
 		completion []uint32
-		chat       []string // the paths of a second question
+		chat       []string // the paths called for a second chat
 	}{
 		"vllm":     {vllm(), FromRender, quoted, []string{chatRender}},
 		"sglang":   {tokenizerOnly(), FromTokenize, quoted, []string{"/tokenize"}},
@@ -81,8 +81,8 @@ func TestDialects(t *testing.T) {
 	}
 }
 
-// wholePrompt is what a double makes of a list of prompts: vLLM's takes the request
-// as it is, the others are told the first one.
+// wholePrompt returns the tokens that a fake engine produces for a list of prompts. The fake vLLM
+// gets the request unchanged, and the others get only the first prompt.
 func wholePrompt(name string, one []uint32) []uint32 {
 	if name == "vllm" {
 		return ids([]byte(`["one","two"]`))

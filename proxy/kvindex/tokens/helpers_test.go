@@ -23,7 +23,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fakeEngine is an engine in memory. It remembers what it was asked.
+// fakeEngine is an in-memory engine that records its requests.
 type fakeEngine struct {
 	id      string
 	handler http.Handler
@@ -61,7 +61,7 @@ func (e *fakeEngine) kill(dead bool) {
 	e.dead = dead
 }
 
-// questions are the paths asked so far.
+// questions returns the paths requested so far.
 func (e *fakeEngine) questions() (targets []string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -77,7 +77,7 @@ func (e *fakeEngine) last() recordedRequest {
 	return e.asked[len(e.asked)-1]
 }
 
-// routes is an engine's HTTP API: a function from body to answer for each path.
+// routes is an engine's HTTP API, with one handler for each path.
 type routes map[string]func(w http.ResponseWriter, r *http.Request, body map[string]json.RawMessage)
 
 func (m routes) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -96,7 +96,7 @@ func (m routes) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 func reply(w http.ResponseWriter, v any) { _ = json.NewEncoder(w).Encode(v) }
 
-// ids are the doubles' tokens: a text's bytes.
+// ids returns the tokens that the fake engines produce: one for each byte of the texts.
 func ids(texts ...[]byte) []uint32 {
 	var list []uint32
 	for _, text := range texts {
@@ -109,7 +109,7 @@ func ids(texts ...[]byte) []uint32 {
 
 func chatIDs(body map[string]json.RawMessage) []uint32 { return ids(body["tools"], body["messages"]) }
 
-// The paths of vLLM.
+// renderChat and the following handlers serve vLLM's paths.
 func renderChat(w http.ResponseWriter, _ *http.Request, body map[string]json.RawMessage) {
 	reply(w, map[string]any{"request_id": "x", "token_ids": chatIDs(body), "features": nil, "cache_salt": nil})
 }
@@ -134,7 +134,7 @@ func vllm() routes {
 // tokenizerOnly is an engine without a renderer.
 func tokenizerOnly() routes { return routes{"/tokenize": tokenize} }
 
-// slow is a handler that takes a while, or until the caller leaves.
+// slow delays h by d, or until the caller disconnects.
 func slow(d time.Duration, h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		select {
@@ -145,7 +145,7 @@ func slow(d time.Duration, h http.Handler) http.Handler {
 	})
 }
 
-// always is a handler with one answer.
+// always returns a handler with a fixed response.
 func always(status int, text string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(status)
@@ -153,14 +153,14 @@ func always(status int, text string) http.Handler {
 	})
 }
 
-// localDouble is a local method by function.
+// localDouble adapts a function to the interface of a local tokenizer.
 type localDouble func(endpoint cbr.Endpoint, body []byte) ([]uint32, error)
 
 func (f localDouble) Tokens(endpoint cbr.Endpoint, body bodyfilter.Text, _ string) ([]uint32, error) {
 	return f(endpoint, body.Data)
 }
 
-// trueLocal finds what the doubles find.
+// trueLocal is a local tokenizer that agrees with the fake engines.
 func trueLocal(endpoint cbr.Endpoint, body []byte) ([]uint32, error) {
 	var m map[string]json.RawMessage
 	if err := json.Unmarshal(body, &m); err != nil {
@@ -174,15 +174,14 @@ func trueLocal(endpoint cbr.Endpoint, body []byte) ([]uint32, error) {
 
 func withLocal(f localDouble) func(string) Local { return func(string) Local { return f } }
 
-// newService returns a service that waits as long as it takes: for tests in real
-// time.
+// newService returns a service with a time budget of one minute, for tests in real time.
 func newService(t *testing.T, c Config) *Service {
 	t.Helper()
 	c.Budget = time.Minute
 	return newTimed(t, c)
 }
 
-// newTimed returns one with the default budget, for tests in virtual time.
+// newTimed returns a service with the default time budget, for tests in virtual time.
 func newTimed(t *testing.T, c Config) *Service {
 	t.Helper()
 	s := New(c)
@@ -199,7 +198,7 @@ func chat(key uint64, engines ...Engine) *Request {
 	return &Request{Endpoint: cbr.Chat, Body: textOf(hi), Model: "m", Key: key, Bytes: int64(len(hi)), Engines: engines}
 }
 
-// want asks for tokens and checks where they come from.
+// want requests tokens, and checks them and their source.
 func want(t *testing.T, s *Service, r *Request, source string, tokens []uint32) Answer {
 	t.Helper()
 	a, f := s.Tokens(t.Context(), r)
@@ -241,7 +240,7 @@ func (c *cache) size() (entries int, bytes int64) {
 	return c.list.Len(), c.bytes
 }
 
-// sizes is what a service holds.
+// sizes is a snapshot of a service's resource usage.
 type sizes struct {
 	CacheEntries, InFlight, Background int
 	CacheBytes, BodyBytes              int64

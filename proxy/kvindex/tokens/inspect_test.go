@@ -26,7 +26,8 @@ func longChat() []byte {
 	return body.Bytes()
 }
 
-// BenchmarkInspect looks through a request of 400 KB for what only a renderer knows.
+// BenchmarkInspect scans a request of 400 KB for content that only the engine's renderer can
+// handle.
 func BenchmarkInspect(b *testing.B) {
 	body := longChat()
 	b.SetBytes(int64(len(body)))

@@ -36,14 +36,14 @@ func TestMediaAreRenderedWithoutTensors(t *testing.T) {
 	}
 }
 
-// Agents send fields of their own, which stand behind the last message.
+// Agents send their own fields, which follow the last message in the cache key.
 func TestATurnWithUnknownFieldsIsFoundByTheNext(t *testing.T) {
 	s, e := newService(t, Config{}), &fakeEngine{id: "e", handler: vllm()}
 	r := chat(1, e)
 	r.LastMessage = 7
 	want(t, s, r, FromRender, hiIDs)
 	want(t, s, r, FromCache, hiIDs)
-	r.Key = 2 // other fields, which the engine may render
+	r.Key = 2 // the other fields differ, and the engine may render them
 	want(t, s, r, FromRender, hiIDs)
 	e.kill(true)
 	next := chat(3, e)

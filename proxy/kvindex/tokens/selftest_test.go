@@ -16,7 +16,7 @@ import (
 
 func state(r Report, w method) string { return r.Methods[w].State }
 
-func TestLocalIsUsedOnceProven(t *testing.T) {
+func TestLocalTokenizerIsUsedOnceVerified(t *testing.T) {
 	e := &fakeEngine{id: "a", handler: vllm()}
 	s := newService(t, Config{Local: withLocal(trueLocal)})
 	want(t, s, chat(1, e), FromRender, hiIDs)
@@ -32,7 +32,7 @@ func TestLocalIsUsedOnceProven(t *testing.T) {
 	}
 }
 
-func TestLocalThatDiffersIsNotUsed(t *testing.T) {
+func TestLocalTokenizerThatDiffersIsNotUsed(t *testing.T) {
 	for name, wrong := range map[string]localDouble{
 		"one probe": func(endpoint cbr.Endpoint, body []byte) ([]uint32, error) {
 			ids, err := trueLocal(endpoint, body)
@@ -58,7 +58,7 @@ func TestLocalThatDiffersIsNotUsed(t *testing.T) {
 	}
 }
 
-func TestPreferenceSaysWhenLocalIsUsed(t *testing.T) {
+func TestPreferenceDecidesWhenTheLocalTokenizerIsUsed(t *testing.T) {
 	e := &fakeEngine{id: "a", handler: vllm()}
 	s := newService(t, Config{Local: withLocal(trueLocal), Preference: PreferLocal})
 	want(t, s, chat(1, e), FromLocal, hiIDs)
@@ -72,7 +72,7 @@ func TestPreferenceSaysWhenLocalIsUsed(t *testing.T) {
 	want(t, s, chat(2, e), FromLocal, hiIDs)
 }
 
-func TestLocalThatFailsLeavesItToTheEngine(t *testing.T) {
+func TestLocalTokenizerFailureFallsBackToTheEngine(t *testing.T) {
 	e := &fakeEngine{id: "a", handler: vllm()}
 	s := newService(t, Config{Preference: PreferLocal, Local: withLocal(func(cbr.Endpoint, []byte) ([]uint32, error) { return nil, errors.New("no") })})
 	want(t, s, chat(1, e), FromRender, hiIDs)
@@ -201,7 +201,8 @@ func TestSelfTestFindsReasoningThatOnlyTheEngineKeeps(t *testing.T) {
 	}
 }
 
-// fakeSGLang differs from the local method as SGLang 1.0.1 does: in tools, and in how it joins a message's texts.
+// fakeSGLang differs from the local tokenizer as SGLang 1.0.1 does: in tools, and in how it joins a
+// message's texts.
 type fakeSGLang struct{ fakeEngine }
 
 func (*fakeSGLang) Dialect() *kinds.Dialect { return kinds.Named("sglang") }
@@ -216,7 +217,7 @@ func newFakeSGLang() *fakeSGLang {
 	}}}}
 }
 
-func TestLocalServesTheChatsThatSGLangRendersAlike(t *testing.T) {
+func TestLocalTokenizerServesTheChatsThatSGLangRendersTheSame(t *testing.T) {
 	e := newFakeSGLang()
 	s := newService(t, Config{Local: withLocal(trueLocal)})
 	if r := s.SelfTest(t.Context(), "m", []Engine{e}); r.Method != "local" || !strings.Contains(r.Methods[methodLocal].Problem, "chats with tools") {
@@ -241,7 +242,7 @@ func TestLocalServesTheChatsThatSGLangRendersAlike(t *testing.T) {
 	}
 }
 
-func TestLocalThatMiscountsIsDroppedForAnHour(t *testing.T) {
+func TestLocalTokenizerThatMiscountsIsDisabledForAnHour(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		e := &fakeEngine{id: "a", handler: vllm()}
 		s := newService(t, Config{Local: withLocal(trueLocal)})
@@ -264,7 +265,7 @@ func TestLocalThatMiscountsIsDroppedForAnHour(t *testing.T) {
 	})
 }
 
-func TestLocalThatMiscountsStaysIfNoEngineCanTokenize(t *testing.T) {
+func TestLocalTokenizerThatMiscountsStaysIfNoEngineCanTokenize(t *testing.T) {
 	e := &fakeEngine{id: "a", handler: routes{}}
 	s := newService(t, Config{Local: withLocal(trueLocal), Preference: PreferLocal})
 	s.SelfTest(t.Context(), "m", []Engine{e})

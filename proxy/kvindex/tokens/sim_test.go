@@ -8,7 +8,7 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-func TestSimulatedEngineTellsTheTokensItComputes(t *testing.T) {
+func TestSimulatedEngineReportsTheTokensItComputes(t *testing.T) {
 	sim := engine.NewServer(engine.ServerConfig{Model: "m", Speedup: 100})
 	sim.Start(t.Context())
 	t.Cleanup(sim.Close)

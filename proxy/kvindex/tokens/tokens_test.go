@@ -28,7 +28,7 @@ func TestRendererIsAskedFirstWithTheSameBytes(t *testing.T) {
 	}
 }
 
-func TestKnownPromptAsksNobody(t *testing.T) {
+func TestCachedPromptCallsNoEngine(t *testing.T) {
 	e := &fakeEngine{id: "a", handler: vllm()}
 	s := newService(t, Config{})
 	want(t, s, chat(1, e), FromRender, hiIDs)
@@ -38,7 +38,7 @@ func TestKnownPromptAsksNobody(t *testing.T) {
 	}
 }
 
-func TestPromptWithoutKeyIsNotRemembered(t *testing.T) {
+func TestPromptWithoutKeyIsNotCached(t *testing.T) {
 	e := &fakeEngine{id: "a", handler: vllm()}
 	s := newService(t, Config{})
 	want(t, s, chat(0, e), FromRender, hiIDs)
@@ -48,7 +48,7 @@ func TestPromptWithoutKeyIsNotRemembered(t *testing.T) {
 	}
 }
 
-func TestAbsentWayIsTriedAgainLater(t *testing.T) {
+func TestMissingRenderPathIsTriedAgainLater(t *testing.T) {
 	for _, status := range []int{http.StatusNotFound, http.StatusForbidden, http.StatusMethodNotAllowed} {
 		simtest.Test(t, func(t *testing.T) {
 			e := &fakeEngine{id: "a"}
@@ -72,7 +72,7 @@ func TestAbsentWayIsTriedAgainLater(t *testing.T) {
 	}
 }
 
-func TestTokenIDsNeedNobody(t *testing.T) {
+func TestTokenIDsNeedNoEngine(t *testing.T) {
 	s := newService(t, Config{})
 	for body, tokens := range map[string][]uint32{
 		`{"prompt":[1, 2,4294967295],"model":"m"}`:       {1, 2, 4294967295},
@@ -123,7 +123,7 @@ func TestReasons(t *testing.T) {
 	}
 }
 
-func TestMediaComeWithTheirPlaces(t *testing.T) {
+func TestMediaComeWithTheirPositions(t *testing.T) {
 	e := &fakeEngine{id: "a", handler: always(http.StatusOK, `{"features":{"kwargs_data":{"x":["`+strings.Repeat("A", 9000)+`"]},
 		"mm_placeholders":{"image":[{"length":3,"offset":9},{"offset":1,"length":2,"is_embed":null}],"audio":[{"offset":5,"length":1}],"video":null},
 		"mm_hashes":{"audio":["c"],"image":["b","a"]}},"token_ids":[1,2,3],"cache_salt":"s"}`)}
@@ -139,7 +139,7 @@ func TestMediaComeWithTheirPlaces(t *testing.T) {
 	}
 }
 
-func TestImageInAToolIsNoMedia(t *testing.T) {
+func TestImageInAToolIsNotMedia(t *testing.T) {
 	e := &fakeEngine{id: "a", handler: tokenizerOnly()}
 	s := newService(t, Config{})
 	r := chat(1, e)
@@ -191,7 +191,7 @@ func TestBudgetGrowsWithThePrefill(t *testing.T) {
 	}
 }
 
-func TestBackgroundIsBounded(t *testing.T) {
+func TestBackgroundCallsAreBounded(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		e := &fakeEngine{id: "a", handler: slow(time.Second, vllm())}
 		s := newTimed(t, Config{MaxBackground: 2})
@@ -205,7 +205,7 @@ func TestBackgroundIsBounded(t *testing.T) {
 	})
 }
 
-func TestFlightEndsAfterItsTimeout(t *testing.T) {
+func TestCallEndsAfterItsTimeout(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		e := &fakeEngine{id: "a", handler: slow(time.Hour, vllm())}
 		s := newTimed(t, Config{})
@@ -218,7 +218,7 @@ func TestFlightEndsAfterItsTimeout(t *testing.T) {
 	})
 }
 
-func TestClientThatLeavesEndsItsFlight(t *testing.T) {
+func TestClientThatLeavesEndsItsCall(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		e := &fakeEngine{id: "a", handler: slow(time.Second, vllm())}
 		s := newTimed(t, Config{})
@@ -253,11 +253,11 @@ func TestEqualRequestsShareACall(t *testing.T) {
 	})
 }
 
-func TestWaiterThatStaysKeepsTheFlight(t *testing.T) {
+func TestRemainingWaiterKeepsASharedCallAlive(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		e := &fakeEngine{id: "a", handler: slow(100*time.Millisecond, vllm())}
 		s := newTimed(t, Config{MaxBackground: 1})
-		wantFailure(t, s, chat(7, e), Deadline) // takes the only place in the background
+		wantFailure(t, s, chat(7, e), Deadline) // takes the only background slot
 		short, long := chat(1, e), chat(1, e)
 		long.Bytes = 1 << 20
 		var both sync.WaitGroup
@@ -267,7 +267,7 @@ func TestWaiterThatStaysKeepsTheFlight(t *testing.T) {
 	})
 }
 
-func TestBusyEngineIsNotQueuedFor(t *testing.T) {
+func TestCallsDoNotQueueForABusyEngine(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		e := &fakeEngine{id: "a", handler: slow(time.Second, vllm())}
 		s := newTimed(t, Config{MaxPerEngine: 2})
@@ -292,7 +292,7 @@ func TestBodiesInFlightAreBounded(t *testing.T) {
 	})
 }
 
-func TestNextEngineOnlyForOneThatDoesNotAnswer(t *testing.T) {
+func TestNextEngineIsTriedOnlyIfOneIsUnavailable(t *testing.T) {
 	dead := &fakeEngine{id: "a", handler: vllm(), dead: true}
 	s := newService(t, Config{})
 	broken := &fakeEngine{id: "b", handler: always(http.StatusBadGateway, "")}
@@ -322,7 +322,7 @@ func TestSamePromptAsksTheSameEngine(t *testing.T) {
 	}
 }
 
-func TestEngineThatBreaksOffIsNotTheLastOne(t *testing.T) {
+func TestBrokenResponseIsRetriedOnAnotherEngine(t *testing.T) {
 	s := newService(t, Config{})
 	cut := &cutter{fakeEngine{id: "a"}}
 	f := wantFailure(t, s, chat(1, cut), EngineError)
@@ -335,7 +335,7 @@ func TestEngineThatBreaksOffIsNotTheLastOne(t *testing.T) {
 	}
 }
 
-func TestCallerMayUseItsBodyAgain(t *testing.T) {
+func TestCallerMayReuseItsBody(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		e := &fakeEngine{id: "a"}
 		e.handler = slow(50*time.Millisecond, vllm())
@@ -350,7 +350,7 @@ func TestCallerMayUseItsBodyAgain(t *testing.T) {
 	})
 }
 
-func TestClosedServiceKnowsWhatItKnew(t *testing.T) {
+func TestClosedServiceStillServesItsCache(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		e := &fakeEngine{id: "a", handler: vllm()}
 		s := newTimed(t, Config{})

@@ -10,7 +10,7 @@ func TestEndpoints(t *testing.T) {
 	cases := []struct {
 		endpoint string
 		bind     bool
-		want     string // empty: a fault
+		want     string // empty if an error is expected
 	}{
 		{"tcp://127.0.0.1:5557", false, "tcp 127.0.0.1:5557"},
 		{"tcp://engine-0.svc.local:5557", false, "tcp engine-0.svc.local:5557"},
@@ -49,7 +49,7 @@ func TestEndpoints(t *testing.T) {
 	}
 }
 
-func TestUnixSocketLeftBehindIsTakenOver(t *testing.T) {
+func TestStaleUnixSocketIsReplaced(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "kv")
 	dead, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
 	if err != nil {

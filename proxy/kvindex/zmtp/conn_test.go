@@ -67,7 +67,7 @@ func TestCloseEndsAReceive(t *testing.T) {
 	})
 }
 
-// libzmq since 4.3.3 subscribes by command where the publisher is of ZMTP 3.1.
+// Since 4.3.3, libzmq subscribes with a command if the publisher speaks ZMTP 3.1.
 func TestPublisherTakesSubscriptionsOfBothForms(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		l := w.listen()
@@ -97,7 +97,7 @@ func TestPublisherTakesSubscriptionsOfBothForms(t *testing.T) {
 	})
 }
 
-func TestMisuseIsToldWithoutAConnection(t *testing.T) {
+func TestMisuseIsReportedWithoutAConnection(t *testing.T) {
 	if _, err := Dial(t.Context(), Config{Endpoint: "tcp://engine:1"}, "PAIR"); err == nil {
 		t.Error("a PAIR was made: want that its type can't be")
 	}
@@ -116,7 +116,7 @@ func TestMisuseIsToldWithoutAConnection(t *testing.T) {
 	})
 }
 
-// connected starts a SUB and gives the engine's bare side of it.
+// connected starts a SUB socket, and returns the engine's raw end of its connection.
 func connected(t *testing.T, w *world, c Config, r *recorder) net.Conn {
 	t.Helper()
 	l := w.listen()
@@ -210,7 +210,7 @@ func TestSilentPeers(t *testing.T) {
 	}
 }
 
-// A handler that takes long keeps us from reading; that isn't the peer's silence.
+// A slow handler blocks our reads, which must not count as silence from the peer.
 func TestSlowHandlerDoesNotMakeThePeerSilent(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		r := newRecorder()

@@ -15,7 +15,7 @@ func newReader(b []byte) *reader {
 	return &reader{src: bytes.NewReader(b), maxFrame: defaultMaxFrame, maxMessage: defaultMaxMessage}
 }
 
-func TestLengthsAllocateNothingUntilTheirBytesCome(t *testing.T) {
+func TestDeclaredLengthsAllocateNothingUntilTheirBytesArrive(t *testing.T) {
 	for _, size := range []uint64{defaultMaxFrame, 1 << 62} {
 		stream := binary.BigEndian.AppendUint64([]byte{flagLong}, size)
 		r := newReader(append(stream, "ten bytes."...))
@@ -28,7 +28,7 @@ func TestLengthsAllocateNothingUntilTheirBytesCome(t *testing.T) {
 	}
 }
 
-func TestMemoryOfAHugeMessageIsGivenBack(t *testing.T) {
+func TestMemoryOfAHugeMessageIsReleased(t *testing.T) {
 	stream := append(appendHeader(nil, 0, 8<<20), make([]byte, 8<<20)...)
 	r := newReader(append(stream, 0, 1, 'x'))
 	for range 2 {
@@ -52,8 +52,8 @@ func appendMessage(dst []byte, frames [][]byte) []byte {
 	return dst
 }
 
-// Whatever is sent arrives as it was, however the network cuts the stream and
-// wherever commands stand.
+// Messages arrive unchanged, however the network fragments the stream and wherever commands are
+// interleaved.
 func TestStreamsAreReadAsTheyWereWritten(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		frame := rapid.SliceOfN(rapid.Byte(), 0, 400)
@@ -122,7 +122,7 @@ func FuzzReader(f *testing.F) {
 	})
 }
 
-// The handshake reads what anyone may send who reaches the port.
+// The handshake parses untrusted input from anyone who can reach the port.
 func FuzzHandshake(f *testing.F) {
 	f.Add(raw("PUB"))
 	f.Add(appendCommand(bytes.Clone(greeting[:]), "ERROR", []byte("\x04busy")))

@@ -33,7 +33,7 @@ type world struct {
 	us, engine *simtest.Host
 }
 
-// config is the configuration of a SUB at us which connects to the engine.
+// config returns the configuration of a SUB socket on "us" that connects to the engine.
 func (w *world) config() Config {
 	return Config{
 		Endpoint: fmt.Sprintf("tcp://engine:%d", port),
@@ -56,8 +56,8 @@ func (w *world) listen() net.Listener {
 	return l
 }
 
-// serve lets the engine shake hands once and then say nothing; where that fails,
-// our side does.
+// serve makes the engine complete one handshake and then stay silent. It ignores errors, since our
+// side would fail too.
 func (w *world) serve(socketType string) {
 	l := w.listen()
 	go func() {
@@ -67,7 +67,7 @@ func (w *world) serve(socketType string) {
 	}()
 }
 
-// accept takes the next connection as it is.
+// accept returns the next raw connection.
 func accept(t *testing.T, l net.Listener) net.Conn {
 	t.Helper()
 	nc, err := l.Accept()
@@ -77,7 +77,7 @@ func accept(t *testing.T, l net.Listener) net.Conn {
 	return nc
 }
 
-// publisher takes the next connection as a PUB and reads its subscription.
+// publisher accepts the next connection as a PUB socket, and reads its subscription.
 func publisher(t *testing.T, l net.Listener) *Conn {
 	t.Helper()
 	c, err := Accept(t.Context(), accept(t, l), Config{Heartbeat: -1}, "PUB")
@@ -96,12 +96,12 @@ func subscribed(t *testing.T, c *Conn, topic string) {
 	}
 }
 
-// raw is the greeting and READY of a peer of some type.
+// raw returns the greeting and the READY command of a peer with the given socket type.
 func raw(socketType string) []byte {
 	return appendCommand(bytes.Clone(greeting[:]), "READY", ready(socketType))
 }
 
-// swallow reads what we send until the handshake and subscription are through.
+// swallow reads and discards our handshake and subscription.
 func swallow(t *testing.T, nc net.Conn) {
 	t.Helper()
 	n := len(raw("SUB")) + 3
@@ -110,7 +110,7 @@ func swallow(t *testing.T, nc net.Conn) {
 	}
 }
 
-// recorder is a Handler that keeps what happened.
+// recorder is a Handler that records its events.
 type recorder struct {
 	mu      sync.Mutex
 	events  []string
@@ -150,14 +150,14 @@ func (r *recorder) list() []string {
 	return append([]string(nil), r.events...)
 }
 
-// times says when each event came.
+// times returns the time of each event.
 func (r *recorder) times() []time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return append([]time.Time(nil), r.at...)
 }
 
-// wait returns event i as soon as there is one.
+// wait waits for event i and returns it.
 func (r *recorder) wait(t *testing.T, i int) string {
 	t.Helper()
 	timeout := time.After(2 * time.Minute)

@@ -10,14 +10,14 @@ import (
 	"time"
 )
 
-// changed is a good start of a peer with some bytes of its greeting set.
+// changed returns a valid peer's handshake, with the bytes at offset at replaced by b.
 func changed(at int, b ...byte) []byte {
 	g := raw("PUB")
 	copy(g[at:], b)
 	return g
 }
 
-func TestStrangersAreToldFromPublishers(t *testing.T) {
+func TestPeersThatAreNotPublishersAreRejectedWithAReason(t *testing.T) {
 	hello := greeting[:]
 	cases := map[string]struct {
 		sends []byte
@@ -67,7 +67,7 @@ func TestStrangersAreToldFromPublishers(t *testing.T) {
 	}
 }
 
-func TestHandshakeThatTricklesIsCutOff(t *testing.T) {
+func TestSlowHandshakeTimesOut(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		l, r := w.listen(), newRecorder()
 		conf := w.config()

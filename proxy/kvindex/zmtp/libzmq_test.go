@@ -15,10 +15,10 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// publish is an engine's publisher. Arguments: bind or connect, endpoint, PING
-// interval and timeout in ms (0: none). It is an XPUB, a PUB that can tell when it
-// was subscribed to, and publishes as many numbered messages as each line of its
-// input asks for.
+// publish is a Python script that acts as an engine's publisher. Its arguments are "bind" or
+// "connect", the endpoint, and the PING interval and timeout in ms (0 for none). It uses an XPUB
+// socket, which can see subscriptions. Each input line gives a count of numbered messages to
+// publish.
 const publish = `
 import sys, zmq
 how, endpoint, ivl, timeout = sys.argv[1], sys.argv[2], int(sys.argv[3]), int(sys.argv[4])
@@ -131,7 +131,7 @@ func TestLibzmqPublisherThatBindsIsHeard(t *testing.T) {
 	}
 }
 
-// bound is a SUB that binds to a free port, and what to connect to.
+// bound starts a SUB socket on a free port, and returns its endpoint.
 func bound(t *testing.T, h Handler) (endpoint string) {
 	t.Helper()
 	c := libConfig("tcp://127.0.0.1:0")
@@ -175,16 +175,16 @@ func TestLibzmqPublisherIsHeardAgainAfterItsRestart(t *testing.T) {
 	c.awaitMessages(20)
 }
 
-// A publisher with heartbeats drops whoever doesn't answer its PINGs in 2 s.
+// A publisher with heartbeats drops a subscriber that doesn't answer its PINGs within 2 s.
 func TestLibzmqHeartbeatsAreAnswered(t *testing.T) {
 	longtest.SkipIfShort(t)
 	s, c := simtest.StartZMQ(t, publish, "bind", "tcp://127.0.0.1:*", "300", "2000"), newCounter(t)
 	conf := libConfig(s.Line())
-	conf.Heartbeat = 700 * time.Millisecond // ours, which libzmq has to answer within 2.1 s
+	conf.Heartbeat = 700 * time.Millisecond // libzmq must answer our PINGs within 2.1 s
 	subscribe(t, conf, c)
 	expectLine(t, s, subscribedLine)
 	for i := range 3 {
-		time.Sleep(time.Second) // real time: the clock that counts is the library's
+		time.Sleep(time.Second) // real time, since libzmq uses the real clock
 		s.Say("1")
 		c.awaitMessages(uint64(i + 1))
 	}
@@ -193,7 +193,7 @@ func TestLibzmqHeartbeatsAreAnswered(t *testing.T) {
 	}
 }
 
-// A publisher that is stopped, as on a host that hangs, is noticed by our PINGs.
+// Our PINGs detect a stopped publisher, as on a host that hangs.
 func TestLibzmqPublisherThatHangsIsDropped(t *testing.T) {
 	longtest.SkipIfShort(t)
 	s, c := simtest.StartZMQ(t, publish, "bind", "tcp://127.0.0.1:*", "0", "0"), newCounter(t)
@@ -201,7 +201,7 @@ func TestLibzmqPublisherThatHangsIsDropped(t *testing.T) {
 	conf.Heartbeat = 100 * time.Millisecond
 	subscribe(t, conf, c)
 	expectLine(t, s, subscribedLine)
-	time.Sleep(300 * time.Millisecond) // until it has answered one
+	time.Sleep(300 * time.Millisecond) // until it has answered one PING
 	s.Pause()
 	c.await("the loss", func() bool { return c.disconnected.Load() > 0 })
 	s.Resume()
@@ -257,7 +257,7 @@ func TestLibzmqSocketOfAnotherTypeIsRefused(t *testing.T) {
 	c := libConfig(s.Line())
 	c.Failed = r.Failed
 	subscribe(t, c, r)
-	// libzmq refuses too: where it is the first, its reset may overtake its READY.
+	// libzmq also rejects the connection. If it does so first, its reset may overtake its READY.
 	for i := range 10 {
 		if strings.Contains(r.wait(t, i), `peer is a "ROUTER" socket`) {
 			return

@@ -8,7 +8,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// A host that vanishes closes nothing: only these options tell.
+// A vanished host closes no connection, so only these socket options detect it.
 func TestVanishedHostsAreFoundByTheKernel(t *testing.T) {
 	l, err := Listen(t.Context(), "tcp", "127.0.0.1:0")
 	if err != nil {

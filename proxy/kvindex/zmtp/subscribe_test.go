@@ -62,7 +62,7 @@ func TestConnectsAndSubscribesAgainAfterEachLoss(t *testing.T) {
 	})
 }
 
-// An engine may be away for hours; it must be heard within 2 s of its return.
+// An engine may be down for hours, and the subscriber must reconnect within 2 s of its return.
 func TestRetriesForEverWithinTheBackoff(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		r, c := newRecorder(), w.config()
@@ -102,7 +102,7 @@ func TestRepeatedFailuresAreLoggedOnceAMinute(t *testing.T) {
 	})
 }
 
-func TestHandlerMayCutItsConnection(t *testing.T) {
+func TestHandlerMayCloseItsConnection(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		l, r := w.listen(), newRecorder()
 		subscribe(t, w.config(), r)
@@ -119,7 +119,7 @@ func TestHandlerMayCutItsConnection(t *testing.T) {
 	})
 }
 
-// Whatever Subscribe waits for, its context ends it at once.
+// Cancelling the context ends Subscribe at once, whatever it is waiting for.
 func TestContextEndsEveryWait(t *testing.T) {
 	cases := map[string]func(t *testing.T, w *world){
 		"for a pause":     func(*testing.T, *world) {},
@@ -194,7 +194,7 @@ func (w *world) connectAs(t *testing.T, socketType string) *Conn {
 	return c
 }
 
-func TestBoundSocketOutlivesStrangers(t *testing.T) {
+func TestBoundSocketSurvivesInvalidPeers(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		r, c := newRecorder(), w.config()
 		c.Bind, c.Endpoint, c.Failed = true, "tcp://*:5557", r.Failed
@@ -218,7 +218,7 @@ func TestBoundSocketOutlivesStrangers(t *testing.T) {
 	})
 }
 
-func TestAllFaultsOfAConfigurationAreToldAtOnce(t *testing.T) {
+func TestAllConfigurationErrorsAreReportedAtOnce(t *testing.T) {
 	c := Config{
 		Endpoint:  "http://engine",
 		Subscribe: []string{strings.Repeat("x", maxCommand)},

@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// golden is a template with variables, and what Python's Jinja made of them.
+// golden is a template with variables, and the output of Python's Jinja for them.
 type golden struct {
-	Template string          `json:"template"` // a file, unless source is given
+	Template string          `json:"template"` // a file name, unless Source is set
 	Source   string          `json:"source"`
 	Case     string          `json:"case"`
 	Vars     json.RawMessage `json:"vars"`
@@ -19,7 +19,7 @@ type golden struct {
 	Compile  string          `json:"compile"`
 }
 
-// clock is when the golden files were made, for them.
+// clock returns the time that the templates saw when the golden files were made.
 func clock() time.Time { return time.Date(2026, 11, 9, 7, 5, 3, 0, time.UTC) }
 
 func eachGoldenSource(t testing.TB, add func(string)) {
@@ -65,7 +65,7 @@ func variables(t testing.TB, data []byte) map[string]Value {
 	return vars
 }
 
-// render compiles a template that is a file only once, and keeps it in compiled.
+// render renders the case. It compiles each template file only once, and caches it in compiled.
 func (g *golden) render(t *testing.T, compiled map[string]*Template) (string, error) {
 	t.Helper()
 	if tmpl := compiled[g.Template]; tmpl != nil {

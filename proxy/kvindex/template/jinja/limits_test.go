@@ -37,7 +37,7 @@ func TestRenderingIsBounded(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			tmpl.steps = MaxSteps / 8 // to be done sooner
+			tmpl.steps = MaxSteps / 8 // a lower limit keeps the test short
 			if out, err := tmpl.Render(nil, clock, 0); err == nil {
 				t.Errorf("rendered %d bytes, want an error", len(out))
 			}
@@ -59,9 +59,9 @@ func TestNestedSourceIsBounded(t *testing.T) {
 	}
 }
 
-// What Python prints with an address, or as an integer of any size, is refused rather
-// than printed otherwise.
-func TestWhatCannotBePrintedAlikeIsRefused(t *testing.T) {
+// Python prints some values with a memory address, and has integers of any size. Such values are
+// rejected instead of being printed differently.
+func TestValuesThatCannotBePrintedAsInPythonAreRejected(t *testing.T) {
 	for _, source := range []string{
 		`{{ d.items }}`, `{{ [1] | map('string') }}`, `{{ 9223372036854775807 + 1 }}`, `{{ namespace() }}`, `{{ range }}`, `{{ {1.5: 2} }}`,
 	} {
@@ -89,14 +89,14 @@ func TestUnsupportedFeaturesAreRefusedByName(t *testing.T) {
 	}
 }
 
-func TestRaisedExceptionIsTold(t *testing.T) {
+func TestRaisedExceptionIsReported(t *testing.T) {
 	_, err := render(`{{ raise_exception('roles must alternate') }}`, nil)
 	if !errors.Is(err, ErrRaised) || !strings.Contains(err.Error(), "roles must alternate") {
 		t.Errorf("got %v", err)
 	}
 }
 
-func TestSyntaxErrorsNameTheirLine(t *testing.T) {
+func TestSyntaxErrorsReportTheirLine(t *testing.T) {
 	_, err := Compile("a\nb\n{{ 1 + }}\n")
 	if err == nil || !strings.Contains(err.Error(), "line 3") {
 		t.Errorf("got %v", err)
@@ -164,7 +164,7 @@ func FuzzRender(f *testing.F) {
 	})
 }
 
-// Python takes text % 2 for formatting, and the text may be a client's.
+// Python treats text % 2 as string formatting, and the text may come from a client.
 func TestParityOfAFormatStringDoesNotPanic(t *testing.T) {
 	for _, test := range []string{"odd", "even"} {
 		if out, err := render("{{ text is "+test+" }}", map[string]Value{"text": "%d"}); err == nil {
