@@ -22,8 +22,8 @@ func answered(tenant, model string, firstToken time.Duration) Request {
 	}}
 }
 
-// scrape returns each series by its name and label values, such as "kvca_tenant_tokens_total a". A histogram
-// has its count, and series counts its lines.
+// scrape returns each series by its name and label values, such as "kvca_tenant_tokens_total a".
+// The value of a histogram is its count. series is the total number of exposed lines.
 func scrape(t *testing.T, b *Book, expected ...Pair) (values map[string]float64, series int) {
 	t.Helper()
 	var tenants, models []string
@@ -109,7 +109,8 @@ func TestExpectedPairsBeginAtZero(t *testing.T) {
 }
 
 func TestSeriesAreBoundedAndNoTenantLosesTokens(t *testing.T) {
-	const tenants, models, documentedBound = 5000, 10, 160_000 - 4*(MaxTenants+1) // the rest is the limiter's
+	// The limiter's metrics use the rest of the documented bound.
+	const tenants, models, documentedBound = 5000, 10, 160_000 - 4*(MaxTenants+1)
 	b := NewBook()
 	for i := range MaxTenants + 100 {
 		for m := range models {

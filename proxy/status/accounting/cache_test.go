@@ -21,7 +21,7 @@ func accounted(model string) Request {
 	return r
 }
 
-// unreported is a follow-up that has moved, and whose engine does not say what was cached.
+// unreported returns a follow-up that has moved to another engine, which reports no cached tokens.
 func unreported(model string) Request {
 	r := answered("a", model, time.Second)
 	r.CachedTokens = -1
@@ -67,7 +67,7 @@ func TestCacheOverviewAddsUpPeersAndGuessesNothing(t *testing.T) {
 func TestCacheSeriesHasTenMinutesOfAllNodes(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		own := NewBook()
-		own.Count(accounted("m")) // its place in the ring is used again
+		own.Count(accounted("m")) // its ring buffer entry is reused later
 		own.Count(accounted("gone"))
 		time.Sleep(cacheSteps*cacheStep + 3*time.Second)
 		peer, first := NewBook(), time.Now().Truncate(cacheStep)
@@ -108,7 +108,7 @@ func TestCacheOverviewCoversTheTimeOfItsOldestNode(t *testing.T) {
 	})
 }
 
-func TestCacheOverviewNamesPeersWithoutUsableReport(t *testing.T) {
+func TestCacheOverviewListsPeersWithoutAUsableReport(t *testing.T) {
 	reports := map[string][]byte{
 		"silent":   nil,
 		"earlier":  []byte(`{"seconds":[]}`),

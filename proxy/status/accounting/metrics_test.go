@@ -15,7 +15,7 @@ func opened(b *Book, tenant string, class int) *Entry {
 	return e
 }
 
-// streamFor lets a new stream run for so long after a late first token, and leaves it open.
+// streamFor runs a new stream for length after a late first token, and leaves it open.
 func streamFor(e *Entry, length, step time.Duration) *Entry {
 	time.Sleep(time.Second)
 	for i := range int64(length / step) {
@@ -31,23 +31,23 @@ func TestTimePerTokenHasRunningAndEndedStreamsOfAllNodesWithoutFlex(t *testing.T
 		here, peer := NewBook(), NewBook()
 		streamFor(opened(here, "chat", waitlist.FlexClass), 5*time.Second, time.Second).Close()
 		ended := streamFor(opened(peer, "chat", 1), time.Second, 50*time.Millisecond)
-		ended.NoteLater(tokentime.Later{Tokens: 40, Took: time.Second}) // by the engine's count, each event had two
+		ended.NoteLater(tokentime.Later{Tokens: 40, Took: time.Second}) // the engine counted two tokens per event
 		peer.SamplePaces()
-		ended.NoteLater(tokentime.Later{Tokens: 30, Took: time.Second}) // no counter falls
+		ended.NoteLater(tokentime.Later{Tokens: 30, Took: time.Second}) // no counter may decrease
 		ended.Close()
 		silent := streamFor(opened(here, "chat", 1), 2*time.Second, 200*time.Millisecond)
 		time.Sleep(time.Second)
 		values, _ := scrape(t, here)
 		wantValues(t, values, map[string]float64{"later_tokens_total m chat": 10, "later_token_seconds_total m chat": 2})
 		time.Sleep(time.Second)
-		silent.NoteLater(tokentime.Later{Tokens: 60, Took: 4 * time.Second}) // the silence counts with the tokens that were held back
+		silent.NoteLater(tokentime.Later{Tokens: 60, Took: 4 * time.Second}) // the silence is spread over the held-back tokens
 		if got := *here.Overview(map[string][]byte{"peer": peer.Report()}).Tenants[0].TimePerToken; got != 50 {
 			t.Errorf("100 tokens in 5 s took %v ms each", got)
 		}
 	})
 }
 
-func TestUsualPaceIsTheQuickestOfADayWithoutLowerPriorities(t *testing.T) {
+func TestUsualTimePerTokenIsTheDaysBestWithoutLowerPriorities(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		const ms = time.Millisecond
 		b := NewBook()
@@ -69,7 +69,7 @@ func TestUsualPaceIsTheQuickestOfADayWithoutLowerPriorities(t *testing.T) {
 	})
 }
 
-func TestFlexWaitsAreKeptApartAlsoBesideAnEarlierRelease(t *testing.T) {
+func TestFlexWaitsAreSeparateEvenWithAPeerOfAnEarlierRelease(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		b := NewBook()
 		opened(b, "app", waitlist.FlexClass)

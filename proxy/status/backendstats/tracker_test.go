@@ -11,7 +11,7 @@ import (
 	"kvca/router/plan"
 )
 
-// answer is a streamed answer of the backend a to a prompt of 1,000 tokens.
+// answer returns a streamed response of the backend "a" to a prompt of 1,000 tokens.
 func answer(cached int64, firstToken time.Duration) *Request {
 	return &Request{Answered: true, Later: tokentime.Later{Tokens: 9, Took: time.Second - firstToken}, Record: &observe.Record{
 		Decision: &plan.Decision{Backend: "a"}, Attempts: 1, Streamed: true, FirstByte: firstToken, Duration: time.Second,
@@ -25,7 +25,7 @@ func figuresOf(t *Tracker, id string) Figures {
 	return tally.Figures()
 }
 
-func TestTheLastMinuteIsThatOfAllNodes(t *testing.T) {
+func TestLastMinuteCoversAllNodes(t *testing.T) {
 	own, peer := NewTracker(), NewTracker()
 	own.CountRequest(answer(1000, 100*time.Millisecond))
 	peer.CountRequest(answer(0, 300*time.Millisecond))

@@ -13,7 +13,7 @@ import (
 	"kvca/state/ledger"
 )
 
-func TestAdviceTakesOnlyAReportedTierForCertain(t *testing.T) {
+func TestAdviceAssumesCPUOffloadingOnlyIfItIsReported(t *testing.T) {
 	const gpuTokens = 10_000
 	for _, c := range []struct {
 		kind          fleet.CacheKind

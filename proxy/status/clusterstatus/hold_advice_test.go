@@ -7,7 +7,7 @@ import (
 	"kvca/router/place"
 )
 
-func TestLongerHoldsAreAdvisedWhereHoldingPaysOrTurnsAreTaken(t *testing.T) {
+func TestLongerSessionWaitIsAdvisedIfQueueingPaysOrIsActive(t *testing.T) {
 	for _, isActive := range []bool{false, true} {
 		for _, pays := range []bool{false, true} {
 			advice := AdviceToHoldMore(router.AutoSessionWait, 0, place.Turns{Active: isActive, DurationHoldsMore: true}, pays)

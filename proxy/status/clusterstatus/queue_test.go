@@ -19,7 +19,7 @@ func rankedTenants() *Sources {
 	})}
 }
 
-func TestWaitIsOnlyANoteBehindHigherPrioritiesAndWithProgress(t *testing.T) {
+func TestWaitIsOnlyANoteForALowerPriorityThatMakesProgress(t *testing.T) {
 	type row = accounting.Row
 	const note, warning = "Note: 52 requests of a lower priority waiting for capacity, for up to 130 s: ", "Warning: 52 requests waiting, for up to 130 s: "
 	for name, c := range map[string]struct {
@@ -78,7 +78,7 @@ func TestCommonGoalIsForAllWithoutTheirOwnExceptTheBatch(t *testing.T) {
 	}
 }
 
-func TestShareAndDueArePartsOfWhatTheTenantsOfAModelHold(t *testing.T) {
+func TestShareAndEntitlementAreFractionsOfAModelsUsage(t *testing.T) {
 	for name, c := range map[string]struct {
 		chat     accounting.Row
 		reserved int

@@ -9,7 +9,7 @@ import (
 	"kvca/proxy/status/observe"
 )
 
-func TestSummaryFollowsWhatClientsOfAPeerGot(t *testing.T) {
+func TestSummaryIncludesTheErrorsThatAPeersClientsGot(t *testing.T) {
 	const well, lacks = "All is well", " requests got no complete response in the last minute, most often "
 	var (
 		whole    = &observe.Record{Status: 200, Attempts: 1, End: observe.EndWhole}

@@ -33,7 +33,7 @@ func waitFor(seconds float64) func(*Status) {
 	}
 }
 
-func TestSummaryNamesTheWorstProblem(t *testing.T) {
+func TestSummaryReportsTheWorstProblem(t *testing.T) {
 	const well = "All is well: 1 backend, 2 nodes."
 	for name, c := range map[string]struct {
 		change func(*Status)
@@ -97,7 +97,7 @@ func TestSummaryNamesTheWorstProblem(t *testing.T) {
 	}
 }
 
-func TestSummaryClaimsNoGainOfTurnsWhileTheFleetThrashes(t *testing.T) {
+func TestSummaryClaimsNoGainFromAdmissionWhileTheFleetThrashes(t *testing.T) {
 	for _, thrashes := range []bool{false, true} {
 		s := calmStatus()
 		s.Sessions.Models = []finding.ModelSessions{{Model: "m", Waiting: 2, Gain: 2, Overloaded: thrashes}}

@@ -1,6 +1,7 @@
 //go:build !race
 
-// These tests run the page's JavaScript before a fake node, so the race detector has nothing to check.
+// These tests run the page's JavaScript against a fake node, so the race detector has nothing to
+// check.
 
 package dashboard
 
@@ -17,7 +18,8 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// axe is the accessibility checker, where it has been fetched: it is not ours to keep.
+// axePath is where the accessibility checker axe-core is downloaded to. It is third-party code, and
+// is not kept in the repository.
 const axePath = "../../../.tools/axe-core/axe.min.js"
 
 // checkAccess fails for each violation that axe finds in a part of the page.
@@ -42,7 +44,8 @@ func TestThePageIsAccessible(t *testing.T) {
 	b.js(`document.querySelectorAll('details').forEach((d) => { d.open = true; })`, nil)
 	b.js(`document.getElementById('example').click(); document.getElementById('explain-go').click()`, nil)
 	b.await(`document.querySelector('#explanation-detail tbody tr')`)
-	// The example has scrolled the page, and axe takes a row that is half under the top bar for a small target.
+	// The example has scrolled the page, and axe takes a row that is half under the top bar for a
+	// small target.
 	b.js(`scrollTo({ top: 0, behavior: 'instant' })`, nil)
 	b.checkAccess("html", "light")
 	b.look(view{width: 400, height: 800, dark: true})
@@ -70,7 +73,7 @@ func TestStudyANarrowPageDoesNotScrollSideways(t *testing.T) {
 	for _, width := range []int64{320, 400, 760, 1024} {
 		b.look(view{width: width, height: 800})
 		b.js(`document.querySelectorAll('details').forEach((d) => { d.open = true; })`, nil)
-		b.await(fmt.Sprintf(`document.querySelector('#map svg').clientWidth < %d`, width)) // it has been laid out anew
+		b.await(fmt.Sprintf(`document.querySelector('#map svg').clientWidth < %d`, width)) // waits for the new layout
 		if got := b.text(`document.scrollingElement.scrollWidth`); got != fmt.Sprint(width) {
 			t.Errorf("at %d px the page is %s px wide", width, got)
 		}
@@ -115,7 +118,7 @@ func TestStudyDarkAndLightFollowTheSystemAndTheToggle(t *testing.T) {
 	b.expectNoBrowserErrors()
 }
 
-// where is a script that names what has the focus, and how that shows.
+// where is a script that returns the focused element and its focus style.
 const where = `(() => {
 	const e = document.activeElement;
 	if (!e || e === document.body) return null;
@@ -149,19 +152,19 @@ func TestStudyEverythingIsReachedByKeyboard(t *testing.T) {
 	b.expectNoBrowserErrors()
 }
 
-func TestEnterExplains(t *testing.T) {
+func TestEnterKeySubmitsTheExplainForm(t *testing.T) {
 	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 3, 4), desktop)
 	b.awaitLive()
 	b.js(`document.getElementById('explain-tenant').focus()`, nil)
-	b.do(chromedp.KeyEvent(kb.Tab), chromedp.KeyEvent(kb.Enter)) // the example, which leads to the body
+	b.do(chromedp.KeyEvent(kb.Tab), chromedp.KeyEvent(kb.Enter)) // the example button, which focuses the body
 	b.await(`document.activeElement.id === 'request' && document.activeElement.value.includes('messages')`)
 	b.do(chromedp.KeyEvent(kb.Tab))
 	b.do(chromedp.KeyEvent(kb.Enter))
 	b.await(`document.querySelectorAll('#explanation-detail tbody tr').length === 4`)
 	b.js(`document.getElementById('explanation-detail').replaceChildren()`, nil)
 	b.js(`document.getElementById('request').focus()`, nil)
-	b.do(chromedp.KeyEvent(kb.Enter, chromedp.KeyModifiers(chromedp.ModifierCtrl))) // with Control
+	b.do(chromedp.KeyEvent(kb.Enter, chromedp.KeyModifiers(chromedp.ModifierCtrl)))
 	b.await(`document.querySelectorAll('#explanation-detail tbody tr').length === 4`)
 	b.expectNoBrowserErrors()
 }

@@ -15,7 +15,7 @@ import (
 	"kvca/router/plan"
 )
 
-// get asks a handler and reads its JSON into v.
+// get calls a handler and decodes its JSON response into v.
 func get(t testing.TB, h http.HandlerFunc, url string, v any) int {
 	t.Helper()
 	w := httptest.NewRecorder()
@@ -28,7 +28,7 @@ func get(t testing.TB, h http.HandlerFunc, url string, v any) int {
 	return w.Code
 }
 
-func TestLiveAnswersFromASecondOn(t *testing.T) {
+func TestLiveReturnsTheSecondsSinceTheGivenTime(t *testing.T) {
 	l, c := newLive()
 	first := c.at.Unix()
 	for range 5 {
@@ -101,7 +101,7 @@ func TestDecisionsAreAnsweredInPages(t *testing.T) {
 	}
 }
 
-func TestQueriesThatCanNotBeAreRefused(t *testing.T) {
+func TestInvalidQueriesAreRejected(t *testing.T) {
 	l, _ := newLive()
 	for url, h := range map[string]http.HandlerFunc{
 		"/live?since=-1": l.ServeLive, "/live?since=99999999999999999999": l.ServeLive,
@@ -117,7 +117,7 @@ func TestQueriesThatCanNotBeAreRefused(t *testing.T) {
 	}
 }
 
-func TestRecentPercentilesAreOfAllStreamsOfTenSeconds(t *testing.T) {
+func TestRecentPercentilesCoverAllStreamsOfTenSeconds(t *testing.T) {
 	l, c := newLive()
 	ended := func(firstToken time.Duration) {
 		r := sampleRecord()
@@ -209,7 +209,7 @@ func FuzzAddPeer(f *testing.F) {
 	})
 }
 
-func TestPageNamesNodesThatItsChartsLackAndFitsThem(t *testing.T) {
+func TestPageListsNodesMissingFromItsChartsAndFitsTheCharts(t *testing.T) {
 	longtest.SkipIfShort(t)
 	longtest.SkipIfRaced(t)
 	f := newFake(t, 3, 8, func(f *fakeNode) { f.stepped = true })
@@ -226,7 +226,8 @@ func TestPageNamesNodesThatItsChartsLackAndFitsThem(t *testing.T) {
 	if got := b.text(`document.getElementById('coverage').innerText`); got != "Requests of gw-3 are missing (stopped, restarted or not responding)." {
 		t.Errorf("the note says %q", got)
 	}
-	// The chart has a figure a tenth of the way in, where a chart of ten minutes has none yet.
+	// The chart must have a value at 10 % of its width, where a ten-minute chart would have none
+	// yet.
 	b.await(`(() => {
 		const over = document.querySelector('#tiles .u-over');
 		const box = over.getBoundingClientRect();

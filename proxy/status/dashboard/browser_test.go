@@ -22,10 +22,10 @@ import (
 	"go.uber.org/goleak"
 )
 
-// programs are what a Chromium may be called.
+// programs are the possible names of a Chromium executable.
 var programs = []string{"chromium", "chromium-browser", "google-chrome", "google-chrome-stable", "headless-shell"}
 
-// shared is the one browser of all tests; each has a tab of its own.
+// shared is the browser that all tests use, each in its own tab.
 var shared struct {
 	sync.Once
 	ctx    context.Context
@@ -58,7 +58,7 @@ func startBrowser() {
 	}
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(program), chromedp.DisableGPU, chromedp.Flag("force-color-profile", "srgb"))
 	if os.Geteuid() == 0 {
-		options = append(options, chromedp.NoSandbox) // it refuses to start as root with one
+		options = append(options, chromedp.NoSandbox) // Chromium cannot use its sandbox as root
 	}
 	alloc, stop := chromedp.NewExecAllocator(context.Background(), options...)
 	ctx, cancel := chromedp.NewContext(alloc)
@@ -68,7 +68,7 @@ func startBrowser() {
 	}
 }
 
-// tab is a browser's tab that shows a node's page, and what happened in it.
+// tab is a browser tab that shows a node's page, with its recorded events.
 type tab struct {
 	*testing.T
 	ctx  context.Context
@@ -79,7 +79,7 @@ type tab struct {
 	urls   []string
 }
 
-// view is how a page is looked at.
+// view has the window size, color scheme and query string for a page.
 type view struct {
 	width, height int64
 	dark          bool
@@ -94,7 +94,8 @@ func open(t *testing.T, url string, v view) *tab {
 	if shared.absent != "" {
 		t.Skip(shared.absent)
 	}
-	// A new window costs more CPU than most tests. In the shared window, only the newest tab is visible.
+	// A new window costs more CPU than most tests. In the shared window, only the newest tab is
+	// visible.
 	ctx, cancel := chromedp.NewContext(shared.ctx, chromedp.WithNewWindow(false))
 	t.Cleanup(cancel)
 	b := &tab{T: t, ctx: ctx}
@@ -119,7 +120,7 @@ func openFake(t *testing.T, f *fakeNode, v view) *tab {
 	return b
 }
 
-// look changes how the page is looked at.
+// look applies the window size and color scheme of v.
 func (b *tab) look(v view) {
 	b.Helper()
 	scheme := "light"
@@ -132,7 +133,7 @@ func (b *tab) look(v view) {
 	}})
 }
 
-// note keeps what must not happen, and every address that was asked.
+// note records browser errors and every requested URL.
 func (b *tab) note(event any) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -152,7 +153,7 @@ func (b *tab) note(event any) {
 	}
 }
 
-// expectNoBrowserErrors fails where the browser complained or asked somebody else.
+// expectNoBrowserErrors fails if the browser reported an error or contacted another host.
 func (b *tab) expectNoBrowserErrors() {
 	b.Helper()
 	b.mu.Lock()
@@ -174,7 +175,7 @@ func (b *tab) do(actions ...chromedp.Action[chromedp.Void]) {
 	}
 }
 
-// call runs a command of the browser's protocol.
+// call runs a Chrome DevTools Protocol command.
 func call[P, R any](b *tab, command cdp.Command[P, R], params P) R {
 	b.Helper()
 	result, err := chromedp.Call(b.ctx, command, params)
@@ -184,7 +185,7 @@ func call[P, R any](b *tab, command cdp.Command[P, R], params P) R {
 	return result
 }
 
-// js evaluates an expression into v, waiting where it is a promise.
+// js evaluates an expression into v, and awaits it if it is a promise.
 func (b *tab) js(expression string, v any) {
 	b.Helper()
 	got, err := chromedp.Run(b.ctx, chromedp.Evaluate[[]byte](expression, chromedp.EvalAwaitPromise))
@@ -220,7 +221,8 @@ func (b *tab) await(expression string) {
 
 const isLive = `document.getElementById('connection')?.dataset.state === 'live'`
 
-// awaitLive waits for the node's first answer, and opens the fold of the router's internals.
+// awaitLive waits for the node's first response, and expands the section with the router's
+// internals.
 func (b *tab) awaitLive() {
 	b.Helper()
 	b.await(isLive)
@@ -228,8 +230,8 @@ func (b *tab) awaitLive() {
 	b.await(`document.querySelector('#map .node') && document.getElementById('requests-note').textContent`)
 }
 
-// shot keeps a picture of the page where KVCA_SCREENSHOTS names a folder; whole is
-// the page beyond the window, too.
+// shot saves a screenshot if KVCA_SCREENSHOTS specifies a directory. If whole is set, it captures
+// the full page instead of the window.
 func (b *tab) shot(name string, whole bool) {
 	b.Helper()
 	folder := os.Getenv("KVCA_SCREENSHOTS")

@@ -13,12 +13,13 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// openQuick opens a fake's page, which asks ten times a second. Scripts can use $ for document.querySelector.
+// openQuick opens a fake node's page, which polls ten times a second. Scripts can use $ for
+// document.querySelector.
 func openQuick(t *testing.T, f *fakeNode, width int64) *tab {
 	return openQuickAt(t, f, width, "")
 }
 
-// openQuickAt is openQuick for an address with a hash.
+// openQuickAt is openQuick for a URL with a fragment.
 func openQuickAt(t *testing.T, f *fakeNode, width int64, hash string) *tab {
 	longtest.SkipIfShort(t)
 	b := openFake(t, f, view{width: width, height: 900, query: "?speed=10" + hash})
@@ -40,7 +41,7 @@ func TestBackendsComeAndGoWhileARowHasTheFocus(t *testing.T) {
 	b.expect("afterwards", map[string]string{`document.activeElement.ariaLabel`: "Drain gpu-002"})
 }
 
-func TestFiguresGoWithTheToken(t *testing.T) {
+func TestFiguresDisappearWithTheToken(t *testing.T) {
 	b := logIn(t)
 	b.js(`$('#backend-list tbody button').click()`, nil)
 	b.node.set(func() { b.node.token = "rotated" })
@@ -55,7 +56,7 @@ func TestATokenWithATypographicDashIsAWrongToken(t *testing.T) {
 	b.await(`$('#login-note').textContent.includes('did not accept') && !$('#login').hidden && $('#outage').hidden`)
 }
 
-func TestADrainWithoutAnAnswerIsNotCalledUndone(t *testing.T) {
+func TestDrainWithoutAResponseIsReportedAsUncertain(t *testing.T) {
 	b := openQuick(t, newFake(t, 1, 4, func(f *fakeNode) { f.losesAnswers = true }), 1440)
 	b.awaitLive()
 	b.js(`$('[aria-label="Drain gpu-002"]').click(); $('#dialog-body .primary').click()`, nil)
@@ -75,7 +76,7 @@ func TestABackendsDetailsHaveItsLastFailedRequest(t *testing.T) {
 	b.await(`/Last error\s+a request failed at .*: status 500/.test($('#dialog').innerText)`)
 }
 
-func TestAnExactIDComesFirstAndALongAnswerIsNoDelay(t *testing.T) {
+func TestExactIDComesFirstAndALongResponseIsNotADelay(t *testing.T) {
 	f := newFake(t, 1, 4)
 	f.set(func() {
 		for i := range 222 {

@@ -2,6 +2,6 @@ package dashboard
 
 import "testing"
 
-// RealNode starts a node that has served requests, and gives the address of its admin
-// API. The proxy imports this package, so the test that can make one is beside it.
+// RealNode starts a node that has served requests, and returns the address of its admin API. The
+// proxy imports this package, so the external test package sets this variable.
 var RealNode func(t *testing.T) (admin string)

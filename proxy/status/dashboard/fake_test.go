@@ -21,27 +21,29 @@ import (
 	"kvca/router/plan"
 )
 
-// fakeNode answers as a node of a cluster does, with traffic of its own.
+// fakeNode responds like a node of a cluster, and generates its own traffic.
 type fakeNode struct {
 	decided int // requests so far
 	*httptest.Server
 	nodes, backends int
-	stepped         bool // a second passes with each question for /live, not by the clock
+	stepped         bool // each request for /live advances the clock by a second
 	token           string
-	explainedName   string // replaces the backend in a decision of /explain, and is the name of an unknown model
-	cachingTenant   string // is the only tenant for which /explain finds a hit, unless it is ""
+	// explainedName replaces the backend in a decision of /explain, and is also the name of an
+	// unknown model.
+	explainedName string
+	cachingTenant string // if set, the only tenant for which /explain finds a hit
 
 	mu           sync.Mutex
 	down         bool
-	frozen       bool   // it takes requests, and never responds
-	statusOnly   bool   // it shows this browser no requests or decisions
-	refused      int    // for that reason
-	readOnly     bool   // it takes no changes from this browser
-	losesAnswers bool   // it makes a change, and does not answer
+	frozen       bool   // it accepts requests, and never responds
+	statusOnly   bool   // it denies this browser the requests and decisions
+	refused      int    // calls rejected because of statusOnly
+	readOnly     bool   // it accepts no changes from this browser
+	losesAnswers bool   // it applies a change, but sends no response
 	missing      string // a file of the page that does not load
-	ill          bool   // some backends and a node are
+	ill          bool   // some backends and a node are unhealthy
 	asked        int
-	extra        object            // replaces members of the status
+	extra        object            // overrides fields of the status
 	peerRequests map[string][]byte // the peers' answers to any search
 	peerSeconds  map[string][]byte // the peers' reports for /live
 	accounts     []object          // the models of /cache after the first
@@ -76,7 +78,7 @@ func newFake(t testing.TB, nodes, backends int, options ...func(*fakeNode)) *fak
 	return f
 }
 
-// wave is between -1 and 1, with the period in seconds.
+// wave returns a triangle wave between -1 and 1, with the period in seconds.
 func (f *fakeNode) wave(period float64) float64 {
 	x := float64(f.clock.Unix()) / period
 	return 4*abs(x-float64(int64(x))-.5) - 1
@@ -84,7 +86,7 @@ func (f *fakeNode) wave(period float64) float64 {
 
 func abs(x float64) float64 { return max(x, -x) }
 
-// play lets traffic go on until the fake's time is at.
+// play generates traffic until the fake's clock reaches at.
 func (f *fakeNode) play(at time.Time) {
 	for ; f.clock.Before(at); f.clock = f.clock.Add(time.Second) {
 		f.beat()
@@ -100,7 +102,7 @@ func (f *fakeNode) play(at time.Time) {
 	}
 }
 
-// beat is what live.Run does.
+// beat calls ServeLive to advance the history, as live.Run would.
 func (f *fakeNode) beat() {
 	w := httptest.NewRecorder()
 	f.live.ServeLive(w, httptest.NewRequest(http.MethodGet, "/live?since=9000000000", nil))
@@ -257,7 +259,6 @@ func (f *fakeNode) explain(w http.ResponseWriter, r *http.Request) {
 	}{d, note})
 }
 
-// object is a JSON object.
 type object = map[string]any
 
 func (f *fakeNode) status() object {
@@ -301,8 +302,9 @@ func (f *fakeNode) usage() *accounting.Overview {
 	return &accounting.Overview{Tenants: []accounting.Row{tenant}, Models: []accounting.Row{model}, Total: total}
 }
 
-// account is a model of /cache. Of each 1,000 prompt tokens, missed has those that were evicted, elsewhere, lost and changed. They
-// are missed in the second half of the series only. Without missed, the engines report no cached tokens.
+// account returns one model's entry of /cache. missed has the tokens per 1,000 prompt tokens that
+// were evicted, elsewhere, lost and changed. These misses occur only in the second half of the
+// series. If missed is nil, the engines report no cached tokens.
 func (f *fakeNode) account(model string, missed []int, remedies ...object) object {
 	counts := func(times, missing int) object {
 		o := object{

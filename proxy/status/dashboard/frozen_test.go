@@ -16,7 +16,7 @@ import (
 
 const missingGw2 = "Requests of gw-2 are missing (stopped, restarted or not responding)."
 
-// setHidden makes the page believe that the user has left its tab, or has returned.
+// setHidden simulates that the user has left the tab, or has returned to it.
 func (b *tab) setHidden(hidden bool) {
 	b.Helper()
 	b.js(fmt.Sprintf(`Object.defineProperty(document, 'hidden', { configurable: true, get: () => %v }); document.dispatchEvent(new Event('visibilitychange'))`, hidden), nil)
@@ -28,7 +28,7 @@ func (b *tab) click(selector string) {
 	b.do(chromedp.Click(chromedp.CSS(selector)))
 }
 
-// logIn opens the page of a node that wants a token, and gives it.
+// logIn opens the page of a node that requires a token, and enters the token.
 func logIn(t *testing.T) *tab {
 	b := openQuick(t, newFake(t, 1, 4, func(f *fakeNode) { f.token = "secret" }), 1440)
 	b.await(`!$('#login').hidden`)
@@ -87,7 +87,7 @@ func TestPausedSortingSaysSoOnScreen(t *testing.T) {
 	b.await(firstBackend + ` === 'gpu-003' && !/paused/.test($('#backends').innerText)`)
 }
 
-// setTicket makes gw-2 report the request ticket-1 with these further fields, as the newest of all.
+// setTicket makes gw-2 report the request ticket-1, with these extra fields, as the newest request.
 func (f *fakeNode) setTicket(fields string) {
 	f.set(func() {
 		f.peerRequests = map[string][]byte{"gw-2": []byte(`{"matched":1,"requests":[{"request_id":"ticket-1","node":"gw-2",` +
@@ -191,7 +191,7 @@ func TestForgettingTheTokenClearsTheScreenWithoutTheNode(t *testing.T) {
 	b.expect("after the next attempt", map[string]string{shown: "null"})
 }
 
-func TestEachTotalNamesAMissingNode(t *testing.T) {
+func TestEachTotalMentionsAMissingNode(t *testing.T) {
 	f := newFake(t, 2, 4)
 	f.set(func() {
 		usage := f.usage()
@@ -210,7 +210,7 @@ func TestEachTotalNamesAMissingNode(t *testing.T) {
 	b.shot("missing-node-390", true)
 }
 
-func TestChartsNameANodeForAsLongAsTheyShowItsGap(t *testing.T) {
+func TestChartsMentionANodeAsLongAsTheyShowItsGap(t *testing.T) {
 	f := newFake(t, 2, 4, func(f *fakeNode) {
 		f.stepped = true
 		f.peerSeconds = map[string][]byte{"gw-2": nil}
@@ -222,7 +222,8 @@ func TestChartsNameANodeForAsLongAsTheyShowItsGap(t *testing.T) {
 		f.extra = object{"usage": accounting.Overview{Tenants: []accounting.Row{}, Models: []accounting.Row{{Name: "later"}}}}
 	})
 	b.await(`$('#usage').innerText.includes('later')`)
-	f.set(func() { f.extra = nil }) // the round that shows this has asked for /live after gw-2 was back
+	// The refresh that shows this change has requested /live after gw-2 was back.
+	f.set(func() { f.extra = nil })
 	b.await(`!$('#usage').innerText.includes('later')`)
 	b.expect("after its return", map[string]string{`$('#traffic').innerText.includes('gw-2')`: "true"})
 	f.set(func() { f.clock = f.clock.Add(keptSeconds * time.Second) })

@@ -36,7 +36,7 @@ func sampleRecord() *observe.Record {
 	}
 }
 
-func TestASecondCountsWhatEndedInIt(t *testing.T) {
+func TestSecondCountsTheRequestsThatEndedInIt(t *testing.T) {
 	l, c := newLive()
 	l.Ended(sampleRecord())
 	silent := sampleRecord()
@@ -125,7 +125,7 @@ func TestTheLastDecisionsAreKeptAsTheyWere(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		l, _ := newLive()
 		n := rapid.IntRange(1, 2*keptDecisions).Draw(t, "requests")
-		r := sampleRecord() // used again and again, as a proxy may
+		r := sampleRecord() // reused, as the proxy may do
 		wide := rapid.IntRange(0, 2*keptCandidates).Draw(t, "candidates")
 		chosen := rapid.IntRange(0, max(wide-1, 0)).Draw(t, "chosen")
 		r.Decision.Backend = fmt.Sprint("b", chosen)
@@ -160,7 +160,7 @@ func TestTheLastDecisionsAreKeptAsTheyWere(t *testing.T) {
 	})
 }
 
-func TestDetailsAreWantedWhileSomebodyLooks(t *testing.T) {
+func TestDetailsAreCollectedOnlyWhileThePageIsWatched(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		l := NewHistory(HistoryConfig{InFlight: func() int64 { return 7 }, Queued: func() int64 { return 2 }})
 		ctx, stop := context.WithCancel(t.Context())
@@ -196,7 +196,7 @@ func TestDetailsAreWantedWhileSomebodyLooks(t *testing.T) {
 	})
 }
 
-func TestManyGoroutinesMayTellAndAsk(t *testing.T) {
+func TestConcurrentWritesAndReads(t *testing.T) {
 	l := NewHistory(HistoryConfig{})
 	var all sync.WaitGroup
 	for range 8 {
@@ -225,7 +225,7 @@ func TestManyGoroutinesMayTellAndAsk(t *testing.T) {
 func TestEndedAllocatesAtMostOnce(t *testing.T) {
 	l, r := NewHistory(HistoryConfig{}), sampleRecord()
 	r.Decision.Candidates = make([]plan.Candidate, 8)
-	for range 12_000 { // every decision has room for candidates then, and every request for its ID
+	for range 12_000 { // warms up the buffers for candidates and request IDs
 		l.Ended(r)
 	}
 	if n := testing.AllocsPerRun(100, func() { l.Ended(r) }); n > 1 {

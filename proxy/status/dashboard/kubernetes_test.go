@@ -17,7 +17,7 @@ import (
 	"kvca/proxy/status/observe"
 )
 
-// These names are as Kubernetes and Hugging Face give them.
+// These names have the form that Kubernetes and Hugging Face use.
 const (
 	podNode    = "kvca-7d9f8b6c5-x2x4q"
 	podModel   = "meta-llama/Llama-3.3-70B-Instruct"
@@ -103,7 +103,7 @@ func TestStudyRequestsShowWhichPodServedThem(t *testing.T) {
 	})
 }
 
-func TestNameWithTwoDashesIsNoFlag(t *testing.T) {
+func TestNameWithTwoDashesIsNotShownAsAFlag(t *testing.T) {
 	onPhoneAndLaptop(t, func(b *tab, _ int64) {
 		b.node.changePods(func(first, _ object) {
 			first["id"] = "prod--inference-europe-west-llama-primary-pool"

@@ -41,7 +41,7 @@ func TestAPhoneShowsTheWholeErrorOfABackend(t *testing.T) {
 	b.shot("down-390", false)
 }
 
-func TestAnAddressWithAHashLandsAtItsSection(t *testing.T) {
+func TestURLFragmentScrollsToItsSection(t *testing.T) {
 	for _, hash := range []string{"#explain", "#requests"} {
 		t.Run(hash, func(t *testing.T) {
 			f := newFake(t, 3, 30)
@@ -52,7 +52,7 @@ func TestAnAddressWithAHashLandsAtItsSection(t *testing.T) {
 	}
 }
 
-func TestDueAndSharesStayWhileNoTenantHasARequest(t *testing.T) {
+func TestDueAndShareColumnsStayWhileNoTenantHasARequest(t *testing.T) {
 	f := newFake(t, 1, 4, func(f *fakeNode) { f.extra = object{"queue": object{"limited": true, "auto": true}, "limits": nil} })
 	b := openQuick(t, f, 1440)
 	b.awaitLive()

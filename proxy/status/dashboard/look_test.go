@@ -1,6 +1,7 @@
 //go:build !race
 
-// These tests run the page's JavaScript before a fake node, so the race detector has nothing to check.
+// These tests run the page's JavaScript against a fake node, so the race detector has nothing to
+// check.
 
 package dashboard
 
@@ -59,7 +60,8 @@ func TestALargeClusterIsShown(t *testing.T) {
 	b.expectNoBrowserErrors()
 }
 
-// withTwoDown gives a fake 20 models with advice and six findings, and takes down two backends beyond the table's first page.
+// withTwoDown gives a fake 20 models with advice and six findings, and takes down two backends
+// beyond the table's first page.
 func withTwoDown(f *fakeNode) {
 	backends, findings := f.backendList(), []object{}
 	for i, b := range backends {
@@ -159,11 +161,11 @@ func TestTheTableIsSortedFilteredAndPaged(t *testing.T) {
 	b.expectNoBrowserErrors()
 }
 
-// lines is how many lines of text elements take, at most.
+// lines is a JavaScript function that returns the most lines of text in any matching element.
 const lines = `((select) => Math.max(...[...document.querySelectorAll(select)].map((e) => { const r = document.createRange(); r.selectNodeContents(e);
 	return new Set([...r.getClientRects()].map((c) => Math.round(c.top))).size; })))`
 
-func TestNamesAndTimesStandOnOneLine(t *testing.T) {
+func TestNamesAndTimesFitOnOneLine(t *testing.T) {
 	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 3, 8, ill), view{width: 1400, height: 900})
 	b.awaitLive()
@@ -228,7 +230,7 @@ func TestAPageThatDoesNotStartSaysSo(t *testing.T) {
 	// Navigate waits for the new page. After a click, the next script could hit the old one.
 	b.do(chromedp.Navigate(b.text(`document.querySelector('#late a').href`) + "?speed=50"))
 	b.awaitLive()
-	b.js(`new Promise((done) => setTimeout(done, 400))`, nil) // twice as long as it waited
+	b.js(`new Promise((done) => setTimeout(done, 400))`, nil) // twice the page's startup timeout
 	if got := b.text(`document.getElementById('late').hidden`); got != "true" {
 		t.Error("a page that runs says that it does not")
 	}
@@ -302,7 +304,7 @@ func TestAnExplanationIsATable(t *testing.T) {
 	b.checkRefusedBodies()
 }
 
-// checkRefusedBodies fails unless an empty body and a broken one are answered in words.
+// checkRefusedBodies fails unless an empty body and a malformed one each get a readable error.
 func (b *tab) checkRefusedBodies() {
 	b.Helper()
 	b.js(`document.getElementById('request').value = ''; document.getElementById('explain-go').click()`, nil)
@@ -360,7 +362,7 @@ func TestATokenIsAskedForAndKept(t *testing.T) {
 	b.await(`!document.getElementById('login').hidden && sessionStorage.getItem('kvca-token') === null`)
 }
 
-func TestAnOutageKeepsWhatWasKnown(t *testing.T) {
+func TestOutageKeepsTheLastData(t *testing.T) {
 	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 3, 8), view{width: 1440, height: 900, query: "?speed=5"})
 	b.awaitLive()
@@ -378,15 +380,15 @@ func TestAnOutageKeepsWhatWasKnown(t *testing.T) {
 	b.await(`document.getElementById('outage').hidden && ` + isLive)
 }
 
-func TestAHiddenPageDoesNotAsk(t *testing.T) {
+func TestHiddenPageDoesNotPoll(t *testing.T) {
 	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 1, 4), view{width: 1440, height: 900, query: "?speed=20"})
 	b.awaitLive()
 	b.setHidden(true)
 	b.await(`document.getElementById('connection').dataset.state === 'paused'`)
-	b.js(`new Promise((done) => setTimeout(done, 100))`, nil) // what had been sent arrives
+	b.js(`new Promise((done) => setTimeout(done, 100))`, nil) // lets requests in flight arrive
 	before := b.node.requests()
-	b.js(`new Promise((done) => setTimeout(done, 400))`, nil) // eight rounds
+	b.js(`new Promise((done) => setTimeout(done, 400))`, nil) // eight polling intervals
 	if after := b.node.requests(); after != before {
 		t.Errorf("%d requests while hidden", after-before)
 	}
@@ -395,7 +397,7 @@ func TestAHiddenPageDoesNotAsk(t *testing.T) {
 	b.expectNoBrowserErrors()
 }
 
-func TestAMinuteOfTrafficLeavesNothingBehind(t *testing.T) {
+func TestMinuteOfTrafficLeaksNothing(t *testing.T) {
 	longtest.SkipIfShort(t)
 	b := openFake(t, newFake(t, 3, 100, func(f *fakeNode) { f.stepped = true }), view{width: 1440, height: 900, query: "?speed=100"})
 	b.awaitLive()
@@ -419,7 +421,7 @@ func TestAMinuteOfTrafficLeavesNothingBehind(t *testing.T) {
 		t.Errorf("only %d requests in that minute", seen)
 	}
 	t.Logf("heap %.0f to %.0f kB, nodes %d to %d", heap/1e3, heapAfter/1e3, nodes, nodesAfter)
-	// A row that is kept each second would be some 20,000 of them.
+	// Leaking one row each second would add about 20,000 DOM nodes.
 	if nodesAfter > nodes+1000 {
 		t.Errorf("%d nodes of the document became %d", nodes, nodesAfter)
 	}
@@ -435,8 +437,9 @@ func (b *tab) now() (now time.Time) {
 	return now
 }
 
-// memory is the heap in bytes and the nodes of the document, what is garbage apart. The node answers nothing meanwhile, since
-// each answer would add some 400 kB of garbage. The page may still draw the last one, so the least of several readings is the true one.
+// memory returns the heap size in bytes and the number of DOM nodes, excluding garbage. The node
+// does not respond meanwhile, since each response would add about 400 kB of garbage. The page may
+// still be drawing the last response, so the lowest of several readings counts.
 func (b *tab) memory() (heap float64, nodes int64) {
 	b.Helper()
 	heap, nodes = math.Inf(1), math.MaxInt64
@@ -445,13 +448,13 @@ func (b *tab) memory() (heap float64, nodes int64) {
 			call(b, heapprofiler.CollectGarbage, cdp.Empty{})
 			nodes = min(nodes, call(b, memory.GetDOMCounters, cdp.Empty{}).Nodes)
 			heap = min(heap, call(b, runtime.GetHeapUsage, cdp.Empty{}).UsedSize)
-			b.js(`new Promise((done) => setTimeout(done, 50))`, nil) // finalizers
+			b.js(`new Promise((done) => setTimeout(done, 50))`, nil) // lets finalizers run
 		}
 	})
 	return heap, nodes
 }
 
-// checkSentences fails unless each kind of decision has a sentence that says one thing.
+// checkSentences checks the sentence that explains each kind of routing decision.
 func (b *tab) checkSentences() {
 	b.Helper()
 	for expression, want := range map[string]string{

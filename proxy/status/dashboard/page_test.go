@@ -21,7 +21,7 @@ func getPage(t *testing.T, path string, header ...string) *httptest.ResponseReco
 	return w
 }
 
-func TestEveryFileIsServedWithItsTypeAndGuards(t *testing.T) {
+func TestEveryFileIsServedWithItsTypeAndSecurityHeaders(t *testing.T) {
 	files, err := loadStatic(static)
 	if err != nil {
 		t.Fatal(err)
@@ -51,7 +51,7 @@ func TestEveryFileIsServedWithItsTypeAndGuards(t *testing.T) {
 	}
 }
 
-func TestWhatIsNotThereIsNotFound(t *testing.T) {
+func TestMissingFilesGet404(t *testing.T) {
 	for _, path := range []string{"/page/", "/page", "/page/../page.go", "/page/index.html", "/page/none.js", "/static/app.js", "/index.html"} {
 		if w := getPage(t, path); w.Code != http.StatusNotFound {
 			t.Errorf("%s: status %d, want 404", path, w.Code)
@@ -59,7 +59,7 @@ func TestWhatIsNotThereIsNotFound(t *testing.T) {
 	}
 }
 
-func TestVersionsOfAFileHaveTheirOwnTags(t *testing.T) {
+func TestVersionsOfAFileHaveTheirOwnETags(t *testing.T) {
 	tag := func(text string) string {
 		files, err := loadStatic(fstest.MapFS{"static/index.html": {Data: []byte(text)}})
 		if err != nil {
@@ -75,7 +75,8 @@ func TestVersionsOfAFileHaveTheirOwnTags(t *testing.T) {
 	}
 }
 
-// What the policy forbids would fail in a browser only; here it fails everywhere.
+// A violation of the Content Security Policy would only fail in a browser. This test finds it
+// without one.
 func TestNothingIsInlineOrFromElsewhere(t *testing.T) {
 	inline := regexp.MustCompile(`(?i)<style|<script[^>]*>[^<]|\son[a-z]+=|\sstyle=|javascript:|innerHTML|insertAdjacentHTML|document\.write|\beval\(`)
 	elsewhere := regexp.MustCompile(`(?i)(src|href|url|from|import|fetch)\s*[=(]?\s*["'(]?(https?:)?//[a-z]`)

@@ -7,7 +7,7 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// The fake's answers are what we believe that a node says; this one is a node.
+// The fake node only reflects our assumptions, so this test uses a real node.
 func TestARealNodeIsShown(t *testing.T) {
 	longtest.SkipIfShort(t)
 	b := open(t, RealNode(t), desktop)

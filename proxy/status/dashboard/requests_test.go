@@ -19,8 +19,9 @@ import (
 
 const clientMarkup = `<img src=x onerror="alert(1)">`
 
-// withSlowRequest adds a model whose engines report no cached tokens and load it on demand. Its one request, ticket-4711, has waited
-// for that, and its client has chosen long names with markup. The node gw-2 is silent.
+// withSlowRequest adds a model whose engines load it on demand and report no cached tokens. Its one
+// request, ticket-4711, has waited for the load, and has long client-supplied names with HTML
+// markup. The node gw-2 does not respond.
 func withSlowRequest(f *fakeNode) {
 	f.accounts = []object{f.account("qwen", nil)}
 	f.peerRequests = map[string][]byte{"gw-2": nil}
@@ -44,7 +45,8 @@ func withSlowRequest(f *fakeNode) {
 	})
 }
 
-// expect fails for each expression whose text is not the wanted one. It joins the lines of a text by " | ".
+// expect fails for each expression whose text is not the wanted one. It joins the lines of a text
+// by " | ".
 func (b *tab) expect(when string, wanted map[string]string) {
 	b.Helper()
 	for expression, want := range wanted {
@@ -54,7 +56,7 @@ func (b *tab) expect(when string, wanted map[string]string) {
 	}
 }
 
-func TestPictureSearchAndDetailsOnADeskAndAPhone(t *testing.T) {
+func TestChartSearchAndDetailsOnADesktopAndAPhone(t *testing.T) {
 	longtest.SkipIfShort(t)
 	f := newFake(t, 3, 4)
 	f.set(func() { withSlowRequest(f) })
@@ -82,7 +84,8 @@ func TestPictureSearchAndDetailsOnADeskAndAPhone(t *testing.T) {
 	b.expectNoBrowserErrors()
 }
 
-// checkPicture measures the drawn layer of evicted tokens, which are 22 % of the later half, and points at that half.
+// checkPicture measures the chart's layer of evicted tokens, which are 22 % of the later half, and
+// hovers over that half.
 func (b *tab) checkPicture(when string) {
 	b.Helper()
 	b.js(`$('#caches').scrollIntoView(); window.plot = $('.history svg').getBoundingClientRect(); window.layer = $('.history [data-shade=evicted]').getBoundingClientRect()`, nil)

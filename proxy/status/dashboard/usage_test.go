@@ -13,7 +13,7 @@ import (
 	"kvca/proxy/status/observe"
 )
 
-func TestPageLeadsWithTenantsThatWaitAndFoldsTheRouter(t *testing.T) {
+func TestPageShowsWaitingTenantsFirstAndCollapsesTheRouter(t *testing.T) {
 	longtest.SkipIfShort(t)
 	const markup = `<img src=x>`
 	batch := accounting.Row{Name: "batch", Requests: 20, PromptTokens: 1_200_000, CachedShare: new(.25), Running: 24, Waiting: 52, LongestWait: 130, Share: new(.75)}

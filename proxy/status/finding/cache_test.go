@@ -34,7 +34,7 @@ func TestBusyCacheWithCheckpointsIsNotBlamedForHavingNoHit(t *testing.T) {
 	}
 }
 
-func TestOnlyHitsThatWereExpectedSpeakAgainstAnotherEngine(t *testing.T) {
+func TestOnlyAnotherEnginesExpectedHitsShowThatCachingIsOff(t *testing.T) {
 	for name, c := range map[string]struct {
 		witness stats.Tally
 		want    int

@@ -9,7 +9,7 @@ import (
 	"kvca/proxy/status/backendstats"
 )
 
-func TestPeersThatDifferAlikeShareAFinding(t *testing.T) {
+func TestPeersWithTheSameDifferenceShareAFinding(t *testing.T) {
 	found := Diagnose(&Fleet{Node: "a", Differences: map[string][]string{"b": {"keys-file", "keys"}, "c": {"keys-file", "keys"}, "d": {"alias"}}})
 	if len(found) != 2 || found[0].Problem != "d differs from a in: alias." || found[1].Problem != "b, c differ from a in: tenants, keys." {
 		t.Fatalf("got %+v", found)
@@ -19,7 +19,7 @@ func TestPeersThatDifferAlikeShareAFinding(t *testing.T) {
 	}
 }
 
-func TestAnotherMaxActiveHasNoEffect(t *testing.T) {
+func TestDifferentMaxActiveIsReportedAsHavingNoEffect(t *testing.T) {
 	found := Diagnose(&Fleet{Node: "a", Differences: map[string][]string{"b": {"max-active"}}})
 	if len(found) != 1 || !strings.Contains(found[0].Cost, "has no effect") || strings.Contains(found[0].Cost, "node that it reaches") {
 		t.Errorf("got %+v, want a cost that holds although all nodes use one value", found)
@@ -36,7 +36,7 @@ func TestFileThatPeersHaveRefusedIsAFinding(t *testing.T) {
 	}
 }
 
-func TestRefusedFileTellsThisNodeFromItsPeers(t *testing.T) {
+func TestRejectedFileFindingDistinguishesThisNodeFromItsPeers(t *testing.T) {
 	files := backendstats.RefusedFiles{"--keys-file": {}}
 	found := refusedFiles(&Fleet{Node: "a", Settings: SettingsReport{Refusals: files}, RefusedByPeers: map[string]backendstats.RefusedFiles{"b": files}})
 	if len(found) != 1 || !strings.HasPrefix(found[0].Problem, "a (this node), b have rejected") {

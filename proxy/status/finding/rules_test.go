@@ -80,7 +80,8 @@ func TestEachKindHasAnAlert(t *testing.T) {
 	expectSameKinds(t, "the list of exceptions of "+commonAlert, strings.Split(exceptions, "|"), uncommon)
 }
 
-// The kinds, their order and their alerts come from the table of rules. The meanings are written in the page, and -update keeps them.
+// The kinds, their order and their alerts come from the table of rules. The meanings are written in
+// the manual page, and -update preserves them.
 func TestManualExplainsEachKind(t *testing.T) {
 	const header = "| finding | Prometheus alert | meaning |\n|---|---|---|\n"
 	text := readText(t, findingsFile)
@@ -107,7 +108,8 @@ func TestManualListsEachKindInTheOpenAPIFile(t *testing.T) {
 	expectCurrent(t, openAPIFile, regexp.MustCompile(start+`[^"]*`).ReplaceAllString(text, start+strings.Join(Kinds(), ", ")+"."))
 }
 
-// expectCurrent compares a file with what the table of rules makes of it. With -update it writes that.
+// expectCurrent compares a file with the text generated from the table of rules. With -update, it
+// writes that text.
 func expectCurrent(t *testing.T, file, current string) {
 	t.Helper()
 	switch {

@@ -12,7 +12,8 @@ import (
 	stats "kvca/proxy/status/backendstats"
 )
 
-// tenFirstTokens counts streams with that time to the first token, or none for 0.
+// tenFirstTokens returns a tally of ten streams with the given time to first token, or an empty one
+// for 0.
 func tenFirstTokens(ms int64) *stats.Tally {
 	if ms == 0 {
 		return new(stats.Tally)
@@ -22,7 +23,7 @@ func tenFirstTokens(ms int64) *stats.Tally {
 
 func TestSlowEngineNeedsMostAnswersAndBothHalvesOfTheMinute(t *testing.T) {
 	for name, c := range map[string]struct {
-		own, others [2]int64 // ms in the earlier and the recent half
+		own, others [2]int64 // ms in the earlier and the recent half of the minute
 		answers     int64    // streamed or not
 		findings    int
 	}{
@@ -45,7 +46,7 @@ func TestSlowEngineNeedsMostAnswersAndBothHalvesOfTheMinute(t *testing.T) {
 	}
 }
 
-func TestSlowEngineBesidePrioritiesMustAlsoFinishLess(t *testing.T) {
+func TestSlowEngineWithMixedPrioritiesAlsoNeedsLowerThroughput(t *testing.T) {
 	engine := func(ms, active, tokens int64) Backend {
 		b := Backend{Status: &backend.Status{Models: []string{"m"}, Active: active}, Minute: stats.Tally{stats.ComputedTokens: tokens}}
 		b.Minute.Add(tenFirstTokens(ms))
@@ -103,7 +104,7 @@ func TestTimePerTokenIsJudgedByTheGoalOrElseTheUsualTime(t *testing.T) {
 	}
 }
 
-func TestSlowTokensAreLeftToTheFindingThatHasTheirCause(t *testing.T) {
+func TestSlowTokensAreNotReportedIfAnotherFindingExplainsThem(t *testing.T) {
 	f := Fleet{Overloads: []ModelSessions{{Model: "thrashing"}}, Backends: []Backend{{Status: &backend.Status{ID: "a", Models: []string{"throttled"}}}}}
 	for _, model := range []string{"thrashing", "throttled", "unexplained"} {
 		f.Paces = append(f.Paces, Pace{Pace: accounting.Pace{Pair: accounting.Pair{Model: model}, Tokens: 900, TimePerToken: time.Second, Usual: time.Millisecond}})

@@ -16,7 +16,8 @@ import (
 
 var noon = time.Date(2030, 1, 31, 12, 0, 0, 0, time.UTC)
 
-// answered is a request that came some seconds after noon, and had its answer from gpu-1 after a time.
+// answered returns a request that arrived the given number of seconds after noon, and that gpu-1
+// served in took.
 func answered(id string, second int, took time.Duration) *observe.Record {
 	return &observe.Record{
 		ID: id, Model: "m", Endpoint: "/v1/chat/completions", Began: noon.Add(time.Duration(second) * time.Second), Status: 200, Attempts: 1,
@@ -52,7 +53,7 @@ func ids(list *List) string {
 	return strings.Join(all, " ")
 }
 
-func TestTimelineAddsUpAndNamesTheMainDelay(t *testing.T) {
+func TestTimelineAddsUpAndReportsTheMainDelay(t *testing.T) {
 	const s, ms = time.Second, time.Millisecond
 	retried := &observe.FailedAttempt{}
 	for want, r := range map[string]observe.Record{
@@ -86,7 +87,8 @@ func describeTimes(r *observe.Record) string {
 	return fmt.Sprint(stageNames[e.mainDelay], ": ", e.timeline.spans())
 }
 
-// stream has waited in the queue, then for its first output, and was then written. Its prompt usually takes 100 ms, and its answer 6 s.
+// stream returns a request with the given times for the queue, the first output and decoding. Its
+// prefill usually takes 100 ms, and its decoding 6 s.
 func stream(id string, queued, untilOutput, writing time.Duration) *observe.Record {
 	return changed(answered(id, 0, queued+untilOutput+writing), func(r *observe.Record) {
 		r.Streamed, r.OutputTokens, r.Usual = true, 300, observe.UsualTimes{Prefill: 100 * time.Millisecond, Writing: 6 * time.Second}
@@ -95,7 +97,7 @@ func stream(id string, queued, untilOutput, writing time.Duration) *observe.Reco
 	})
 }
 
-func TestWritingAtTheUsualPaceIsNoDelay(t *testing.T) {
+func TestDecodingAtTheUsualSpeedIsNotADelay(t *testing.T) {
 	const s = time.Second
 	unstreamed := func(r *observe.Record) { r.Streamed = false }
 	for i, c := range []struct {
@@ -119,7 +121,7 @@ func TestWritingAtTheUsualPaceIsNoDelay(t *testing.T) {
 	}
 }
 
-func TestTimeBeyondTheUsualIsAWaitOnlyBehindABacklog(t *testing.T) {
+func TestExtraTimeCountsAsAWaitOnlyIfTheEngineHasABacklog(t *testing.T) {
 	const s = time.Second
 	for want, change := range map[string]func(*observe.Record){
 		"backlog: [{queue 1000} {backlog 11850} {prefill 150} {decode 6000}]":   func(*observe.Record) {},
@@ -185,7 +187,7 @@ func TestFiltersChooseRequests(t *testing.T) {
 	}
 }
 
-func TestInvalidParameterIsNamed(t *testing.T) {
+func TestInvalidParameterIsReported(t *testing.T) {
 	for name, value := range map[string]string{
 		"limit": "1001", "status": "ok", "since": "yesterday", "min_duration": "long", "tennant": "acme", "main_delay": "slow", "id": strings.Repeat("x", 513),
 	} {
@@ -246,7 +248,8 @@ func TestSlowAndFailedRequestsOutlastTheOthers(t *testing.T) {
 	}
 }
 
-// worstRequest has every text at its longest, each a part of a large body, and more failed attempts than a log keeps.
+// worstRequest returns a record in which every string is a maximum-length slice of a large body,
+// with more failed attempts than a log keeps.
 func worstRequest(i int) *observe.Record {
 	text := strings.Repeat("\x01", 2000) + fmt.Sprint(i)
 	r := answered(text, i, time.Minute)
@@ -278,7 +281,8 @@ func TestLogStaysUnder12MiBWhateverClientsSend(t *testing.T) {
 		t.Errorf("%d requests take %.1f MiB", kept, size)
 	}
 
-	// The report of such requests is cut, and so is the list that has it: it would else lack requests in its middle.
+	// The peer's report of such requests is truncated, so the merged list must be truncated too.
+	// Otherwise it would have gaps.
 	q := parse(t, "limit=1000")
 	report := l.Report(q.Encode(), "gw-2", noon)
 	var own Log
@@ -290,7 +294,7 @@ func TestLogStaysUnder12MiBWhateverClientsSend(t *testing.T) {
 	}
 }
 
-func TestLongNameIsCutBeforeACharacterAndStillFound(t *testing.T) {
+func TestLongNameIsTruncatedAtARuneBoundaryAndStillFound(t *testing.T) {
 	l := New(time.Time{}, nil)
 	name := strings.Repeat("大", 100)
 	l.Add(changed(answered("a", 0, 0), func(r *observe.Record) { r.Model = name }))
@@ -300,7 +304,7 @@ func TestLongNameIsCutBeforeACharacterAndStillFound(t *testing.T) {
 	}
 }
 
-func TestPeersAreMergedAndSilentOnesNamed(t *testing.T) {
+func TestPeersAreMergedAndSilentOnesListed(t *testing.T) {
 	own, peer := New(time.Time{}, nil), New(time.Time{}, nil)
 	for i := range 10 {
 		[]*Log{own, peer}[i%2].Add(answered(fmt.Sprint(i), i, time.Second+1))
@@ -321,7 +325,7 @@ func TestPeersAreMergedAndSilentOnesNamed(t *testing.T) {
 	}
 }
 
-func TestSearchBesideTrafficSeesNoRequestTwice(t *testing.T) {
+func TestSearchDuringTrafficSeesNoRequestTwice(t *testing.T) {
 	l := New(time.Time{}, nil)
 	add := func(from int) {
 		for i := range keptRecent {

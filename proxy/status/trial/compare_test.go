@@ -9,15 +9,16 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// side describes drawn answers. The zero value of each member but answers and load is an ordinary version.
+// side describes the random responses of one canary group. For all fields except answers and load,
+// the zero value is an ordinary engine version.
 type side struct {
 	answers         int
 	load            float64 // the mean
 	slower, shorter float64
 	failing         float64
-	conversations   int // 0: one for each answer
+	conversations   int // 0 for one conversation per response
 	unstreamed      bool
-	// curve is the milliseconds of a token at a load.
+	// curve returns the milliseconds per token at a load.
 	curve func(load float64) float64
 }
 
@@ -87,7 +88,7 @@ func TestCompareFindsWhatDiffersAndNothingElse(t *testing.T) {
 	}
 }
 
-func TestOneConversationThatFailsAgainAndAgainMakesNoSideWorse(t *testing.T) {
+func TestOneRepeatedlyFailingConversationMakesNoGroupWorse(t *testing.T) {
 	dice := rand.New(rand.NewPCG(1, 1))
 	own, rest := side{answers: 2000, load: 18}.draw(dice), side{answers: 18000, load: 18, failing: 0.002}.draw(dice)
 	for range 60 {
@@ -108,7 +109,7 @@ func TestAnswersWithoutTextAreJudgedByTheirErrors(t *testing.T) {
 	}
 }
 
-func TestTurnThatInheritsItsSideIsTimedOnlyAsAStream(t *testing.T) {
+func TestTurnThatInheritsItsGroupIsTimedOnlyAsAStream(t *testing.T) {
 	var sums Sums
 	for _, streamed := range []bool{false, true} {
 		sums.AddAnswer(&Answer{InheritsSide: true, Streamed: streamed, OutputTokens: 10, Writing: time.Second, Load: 1})

@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// The model is a map that keeps every step.
+// The reference model is a map that keeps every step.
 func TestRingHasExactlyTheLatestSteps(t *testing.T) {
 	const steps = 6
 	rapid.Check(t, func(t *rapid.T) {
@@ -31,7 +31,7 @@ func TestRingHasExactlyTheLatestSteps(t *testing.T) {
 	})
 }
 
-func TestMergeNamesThePeersWithoutAValidReport(t *testing.T) {
+func TestMergeListsThePeersWithoutAValidReport(t *testing.T) {
 	reports := map[string][]byte{"a": []byte("1"), "b": nil, "c": []byte("{"), "d": []byte("-1"), "e": []byte("2")}
 	var added []string
 	missing := Merge(reports, func(peer string, n *int) bool {

@@ -37,7 +37,7 @@ func count(t *testing.T, c prometheus.Counter) float64 {
 	return m.GetCounter().GetValue()
 }
 
-// full is a request of which all is known.
+// full returns a record with every field set.
 func full() *observe.Record {
 	return &observe.Record{
 		ID: "req-1", Trace: "0af7651916cd43dd8448eb211c80319c", Client: netip.MustParseAddr("192.0.2.77"),
@@ -86,7 +86,7 @@ func begin(t testing.TB, out io.Writer, change func(*Config)) *Log {
 	return l
 }
 
-// lineOf is the line of one request.
+// lineOf returns the log line for one request.
 func lineOf(t testing.TB, r *observe.Record, change func(*Config)) string {
 	t.Helper()
 	var out buffer
@@ -113,7 +113,7 @@ func TestLineHasAllThatIsKnown(t *testing.T) {
 	}
 }
 
-func TestLineNamesTheCauseOfAMiss(t *testing.T) {
+func TestLineReportsTheCauseOfAMiss(t *testing.T) {
 	r := full()
 	r.Account = ticket.Account{New: 90, Evicted: 100, Lost: 200, Changed: 50, Counted: true}
 	if got, want := lineOf(t, r, nil), `"missed_tokens":300,"changed_tokens":50,"miss_cause":"lost"`; !strings.Contains(got, want) {
@@ -131,7 +131,7 @@ func TestTextLine(t *testing.T) {
 	}
 }
 
-func TestDocumentationNamesEachField(t *testing.T) {
+func TestDocumentationListsEachField(t *testing.T) {
 	doc, err := os.ReadFile("../../../../docs/access-log.md")
 	if err != nil {
 		t.Fatal(err)
@@ -147,7 +147,7 @@ func TestDocumentationNamesEachField(t *testing.T) {
 	}
 }
 
-func TestWhateverOthersChoseIsOneLineOfJSON(t *testing.T) {
+func TestUntrustedValuesStayOnOneLineOfJSON(t *testing.T) {
 	var out buffer
 	l := begin(t, &out, nil)
 	any := rapid.Custom(func(t *rapid.T) string { return string(rapid.SliceOfN(rapid.Byte(), 0, 600).Draw(t, "bytes")) })
@@ -163,7 +163,7 @@ func TestWhateverOthersChoseIsOneLineOfJSON(t *testing.T) {
 	})
 }
 
-func TestJSONLineBringsNoCommandsToATerminal(t *testing.T) {
+func TestJSONLineHasNoTerminalControlSequences(t *testing.T) {
 	e := encoder{json: true}
 	if e.text("user", "größer\u009b\u202e"); string(e.b) != `,"user":"größer\u009b\u202e"` {
 		t.Errorf("got %q", e.b)
@@ -189,7 +189,7 @@ func TestClientsAddress(t *testing.T) {
 	}
 }
 
-func TestHashTellsClientsApartAndNotWhoTheyAre(t *testing.T) {
+func TestHashDistinguishesClientsWithoutIdentifyingThem(t *testing.T) {
 	a, b := netip.MustParseAddr("192.0.2.77"), netip.MustParseAddr("192.0.2.78")
 	hash := func(secret string, a netip.Addr) string {
 		return string(newAddressMask(ClientHash, []byte(secret)).append(nil, a))
@@ -237,7 +237,7 @@ func TestStreamWithAnEnginesErrorIsAlwaysKept(t *testing.T) {
 	}
 }
 
-// hung is an output that takes nothing until it is released.
+// hung is an output whose writes block until it is released.
 type hung chan struct{}
 
 func (h hung) Write(p []byte) (int, error) {
@@ -250,7 +250,7 @@ func TestRequestsWithoutAKeyDoNotFloodTheLog(t *testing.T) {
 		name        string
 		ratio       float64
 		change      func(*observe.Record)
-		lines, next int // of 50 in a second, and of as many in the next
+		lines, next int // lines for 50 requests in one second, and for 50 in the next
 	}{
 		{"no key", 0, func(*observe.Record) {}, maxUnread, maxUnread},
 		{"no key, and every request is wanted", 1, func(*observe.Record) {}, 50, 50},
@@ -285,7 +285,7 @@ func TestFullBufferDropsAndCountsAndNeverWaits(t *testing.T) {
 		l := begin(t, out, func(c *Config) { c.MaxBytes, c.Registerer = 2*maxLine, reg })
 		l.Ended(full())
 		time.Sleep(2 * flushAfter)
-		synctest.Wait() // the writer hangs with the first line
+		synctest.Wait() // the writer blocks on the first line
 		n := len(l.format(nil, full(), keptSample, 1))
 		const more = 10
 		fit := 2 * maxLine / n
@@ -317,7 +317,7 @@ func TestFullBufferDropsAndCountsAndNeverWaits(t *testing.T) {
 	})
 }
 
-func TestLinesAreWrittenTogetherSoonOrAtHalfTheBound(t *testing.T) {
+func TestLinesAreFlushedTogetherOnATimerOrAtHalfTheBuffer(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		var out buffer
 		l := begin(t, &out, func(c *Config) { c.MaxBytes = 2 * maxLine })
@@ -341,7 +341,7 @@ func TestLinesAreWrittenTogetherSoonOrAtHalfTheBound(t *testing.T) {
 	})
 }
 
-func TestFileThatIsMovedAwayIsOpenedAnew(t *testing.T) {
+func TestRotatedFileIsReopened(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "access.log")
 	s, err := openSink(path, nil)
 	if err != nil {
@@ -363,7 +363,7 @@ func TestFileThatIsMovedAwayIsOpenedAnew(t *testing.T) {
 	}
 	write("1\n", 0)
 	os.Rename(path, path+".1")
-	write("2\n", checkEvery/2) // it is not looked at so soon
+	write("2\n", checkEvery/2) // too soon for the next check of the file
 	write("3\n", 2*checkEvery)
 	expect(path+".1", "1\n2\n")
 	expect(path, "3\n")
@@ -469,7 +469,7 @@ func BenchmarkEnded(b *testing.B) {
 	}
 }
 
-func TestUserIsLoggedOnlyIfAskedForAndIsCut(t *testing.T) {
+func TestUserIsLoggedOnlyIfEnabledAndIsTruncated(t *testing.T) {
 	r := full()
 	r.User = strings.Repeat("u", 5000)
 	for asked, want := range map[bool]int{false: 0, true: maxValue} {

@@ -12,7 +12,7 @@ import (
 	"kvca/internal/logbuffer"
 )
 
-// fillingDisk takes the first line of a batch and a part of the next.
+// fillingDisk accepts the first line of a batch and a part of the next, and then fails.
 type fillingDisk struct{}
 
 func (fillingDisk) Write(p []byte) (int, error) {
@@ -63,7 +63,7 @@ func TestReopenDuringAWriteIsLeftToTheNextOne(t *testing.T) {
 	}
 }
 
-func TestFileThatEndsInHalfALineGetsWholeOnes(t *testing.T) {
+func TestFileThatEndsInAPartialLineGetsCompleteLines(t *testing.T) {
 	path := simtest.WriteFile(t, "access.log", `{"time":"20`)
 	l := begin(t, nil, func(c *Config) { c.Path = path })
 	l.Ended(full())

@@ -39,7 +39,7 @@ func TestEachRequestIsDeliveredOrCountedAsLost(t *testing.T) {
 		serve(5, 1)
 		want("before the first poll", 0, 0)
 		serve(2000, 1)
-		tap.Poll(cursor) // its answer gets lost
+		tap.Poll(cursor) // the reader loses this response
 		want("in time", 2000, 0)
 		serve(60, 2*maxBlocks)
 		want("a slow reader", 48, 12)
@@ -53,7 +53,7 @@ func TestEachRequestIsDeliveredOrCountedAsLost(t *testing.T) {
 	})
 }
 
-func TestOnlyWhatMoreEnginesWouldAnswerIsDemand(t *testing.T) {
+func TestOnlyRequestsThatMoreEnginesWouldServeAreUnmetDemand(t *testing.T) {
 	for _, c := range []struct {
 		record observe.Record
 		want   string

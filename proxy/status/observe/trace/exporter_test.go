@@ -13,8 +13,9 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-func TestFailedExportNamesItsCauseButNotTheURL(t *testing.T) {
-	const settingsFrame = "\x00\x00\x06\x04\x00\x00\x00\x00\x00\x00\x05\x00\x00\x40\x00" // with which a gRPC server greets
+func TestFailedExportReportsItsCauseButNotTheURL(t *testing.T) {
+	// A gRPC server greets with this HTTP/2 SETTINGS frame.
+	const settingsFrame = "\x00\x00\x06\x04\x00\x00\x00\x00\x00\x00\x05\x00\x00\x40\x00"
 	for answer, want := range map[string]string{settingsFrame: "speaks gRPC", "": "EOF"} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			io.Copy(io.Discard, r.Body)

@@ -47,10 +47,10 @@ type collector struct {
 	resource map[string]string
 	header   http.Header
 	path     string
-	status   int  // of answers, 0 for 200
-	once     bool // only of the first one
+	status   int  // the response status; 0 for 200
+	once     bool // status applies only to the first response
 	answer   []byte
-	hang     chan struct{} // what answers wait for; nil for nothing
+	hang     chan struct{} // if not nil, responses wait for it
 }
 
 func newCollector(t testing.TB) *collector {
@@ -98,7 +98,7 @@ func (c *collector) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Write(c.answer)
 }
 
-// values are attributes as text.
+// values returns the attributes as strings.
 func values(list []*commonpb.KeyValue) map[string]string {
 	m := make(map[string]string)
 	for _, kv := range list {
@@ -128,7 +128,7 @@ func begin(t testing.TB, c *collector, change func(*Config)) *Tracer {
 	return tracer
 }
 
-// received closes the tracer and gives what the collector got.
+// received closes the tracer, and returns the spans that the collector received.
 func received(t *testing.T, tracer *Tracer, c *collector) []*tracepb.Span {
 	t.Helper()
 	if err := tracer.Close(t.Context()); err != nil {
@@ -139,7 +139,7 @@ func received(t *testing.T, tracer *Tracer, c *collector) []*tracepb.Span {
 	return c.spans
 }
 
-// request is a client's, with headers by pairs.
+// request returns a client request. headers alternates names and values.
 func request(headers ...string) *http.Request {
 	r := httptest.NewRequest(http.MethodPost, "/v1/chat/completions?key=secret-in-query", strings.NewReader("secret-prompt"))
 	r.Header.Set("Authorization", "Bearer secret-key")
@@ -168,7 +168,7 @@ const (
 	clientSilent  = "00-" + clientTrace + "-" + clientSpan + "-00"
 )
 
-func TestSpanSaysWhatBecameOfTheRequest(t *testing.T) {
+func TestSpanRecordsTheRequestsOutcome(t *testing.T) {
 	c := newCollector(t)
 	tracer := begin(t, c, func(cfg *Config) {
 		cfg.Address = func(string) string { return "10.0.0.11:8000" }
@@ -215,7 +215,7 @@ func TestSpanSaysWhatBecameOfTheRequest(t *testing.T) {
 	}
 }
 
-func TestClientsTraceGoesOnThroughUs(t *testing.T) {
+func TestClientsTraceIsPropagated(t *testing.T) {
 	c := newCollector(t)
 	tracer := begin(t, c, func(cfg *Config) { cfg.Ratio = 0 })
 	r := request("traceparent", clientSampled, "tracestate", "vendor=x")
@@ -244,7 +244,7 @@ func hexOf(b []byte) string {
 	return string(s)
 }
 
-func TestRequestThatIsNotSampledTellsTheBackendSo(t *testing.T) {
+func TestUnsampledRequestPropagatesThatToTheBackend(t *testing.T) {
 	c := newCollector(t)
 	tracer := begin(t, c, func(cfg *Config) { cfg.Ratio = 0 })
 	for _, headers := range [][]string{
@@ -288,7 +288,7 @@ func TestAttemptsAreSpansOfTheirOwn(t *testing.T) {
 	}
 	failed := ended()
 	failed.Status, failed.Code = 502, "backend_failed"
-	span.End(failed) // the third attempt ends with it
+	span.End(failed) // this also ends the third attempt's span
 	spans := received(t, tracer, c)
 	if len(spans) != 4 {
 		t.Fatalf("%d spans", len(spans))
@@ -314,7 +314,7 @@ func TestAttemptsAreSpansOfTheirOwn(t *testing.T) {
 	}
 }
 
-func TestAPrefillLegIsASpanBesideTheAttempt(t *testing.T) {
+func TestPrefillRequestIsASiblingSpanOfTheAttempt(t *testing.T) {
 	c := newCollector(t)
 	tracer := begin(t, c, nil)
 	span, header := tracer.Start(request(), time.Now()), http.Header{}
@@ -331,7 +331,7 @@ func TestAPrefillLegIsASpanBesideTheAttempt(t *testing.T) {
 	}
 }
 
-func TestErrorOfTheClientIsNoErrorOfTheSpan(t *testing.T) {
+func TestClientErrorIsNotASpanError(t *testing.T) {
 	c := newCollector(t)
 	tracer := begin(t, c, nil)
 	r := ended()
@@ -399,7 +399,7 @@ func TestWhetherThereIsACollector(t *testing.T) {
 	}
 }
 
-func TestFaultsOfTheSettingsAreAllTold(t *testing.T) {
+func TestAllErrorsInTheSettingsAreReported(t *testing.T) {
 	cfg := Config{Endpoint: "otel:4318", Logger: slog.New(slog.DiscardHandler)}
 	_, err := New(cfg)
 	if err == nil {
@@ -479,7 +479,7 @@ func TestCollectorThatIsBusyIsAskedAgain(t *testing.T) {
 	}
 }
 
-func TestSpansThatTheCollectorRefusesAmongOthersAreCounted(t *testing.T) {
+func TestPartiallyRejectedSpansAreCounted(t *testing.T) {
 	c := newCollector(t)
 	c.answer = []byte{0x0a, 0x06, 0x08, 0x02, 0x12, 0x02, 'n', 'o'} // 2 spans, "no"
 	tracer := begin(t, c, nil)
@@ -493,7 +493,8 @@ func TestSpansThatTheCollectorRefusesAmongOthersAreCounted(t *testing.T) {
 	}
 }
 
-// A platform sets variables for all its programs, so they may suit others only.
+// A platform sets these environment variables for all its programs, so a value may be meant for
+// another program.
 func TestVariablesThatCannotBeUsedAreWarnedOfAndIgnored(t *testing.T) {
 	t.Setenv("OTEL_EXPORTER_OTLP_TIMEOUT", "soon")
 	t.Setenv("OTEL_EXPORTER_OTLP_COMPRESSION", "zstd")
@@ -519,7 +520,7 @@ func TestVariablesThatCannotBeUsedAreWarnedOfAndIgnored(t *testing.T) {
 	}
 }
 
-func TestEndpointOfAVariableThatCannotBeUsedMeansNoTraces(t *testing.T) {
+func TestInvalidEndpointVariableDisablesTracing(t *testing.T) {
 	for _, c := range []struct{ endpoint, protocol, want string }{
 		{"otel:4317", "", "OTEL_EXPORTER_OTLP_ENDPOINT"},
 		{"http://me:secret@otel:4318", "", "OTEL_EXPORTER_OTLP_ENDPOINT"},
