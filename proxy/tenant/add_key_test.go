@@ -12,7 +12,8 @@ import (
 	"golang.org/x/text/encoding/unicode"
 )
 
-// addToText returns the file's text after AddKey. OLD and NEW stand for two quoted hashes, and "" for no file.
+// addToText returns the file's text after AddKey. OLD and NEW stand for two quoted hashes, and ""
+// for no file.
 func addToText(t *testing.T, text string, a KeyAddition) (string, error) {
 	path := filepath.Join(t.TempDir(), "keys.yaml")
 	oldHash, newHash := strconv.Quote(Hash("old")), strconv.Quote(Hash("new"))
@@ -26,7 +27,7 @@ func addToText(t *testing.T, text string, a KeyAddition) (string, error) {
 }
 
 func TestAddKeyKeepsTheRestOfTheFile(t *testing.T) {
-	for _, marked := range []string{ // the addition stands between < and >
+	for _, marked := range []string{ // the added text is between < and >
 		"<tenants:\n- name: b\n  keys:\n  - NEW\n>",
 		"anonymous: {}<\ntenants:\n- name: b\n  keys:\n  - NEW\n>",
 		"tenants: # ours\n  - name: a\n\n    keys: [OLD]\n<  - name: b\n    keys:\n    - NEW\n>\n# guests\nanonymous: {}\n",
@@ -96,7 +97,7 @@ func TestAddKeyChangesNothingWhenItFails(t *testing.T) {
 	}
 }
 
-func TestAddKeyNamesTheLimitThatItWouldPass(t *testing.T) {
+func TestAddKeyReportsTheLimitThatItWouldExceed(t *testing.T) {
 	lines := func(n int, format string) string {
 		var text strings.Builder
 		for i := range n {

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// What every request pays where there is room: who it is.
+// BenchmarkFind measures the key lookup, which every request pays for even when nothing is queued.
 func BenchmarkFind(b *testing.B) {
 	var text strings.Builder
 	text.WriteString("tenants:\n")

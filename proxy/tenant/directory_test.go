@@ -57,7 +57,7 @@ func (d *Directory) has(key string) bool {
 	return err == nil
 }
 
-func TestReloadLogsTheDifferenceInNames(t *testing.T) {
+func TestReloadLogsTheNamesOfChangedTenants(t *testing.T) {
 	d, log := openLogged(t, "tenants:\n- {name: gone, keys: ["+someHash(1)+"]}\n- {name: same, keys: ["+someHash(2)+"]}\n- {name: other, keys: ["+someHash(3)+"], class: 1, cache_salt: before}\n")
 	log.take()
 	rewrite(t, d.path, "tenants:\n- {name: fresh, keys: ["+someHash(1)+"]}\n- {name: same, keys: ["+someHash(2)+"]}\n- {name: other, keys: ["+someHash(4)+"], class: 2, cache_salt: after, per_model: {m: {concurrent: 1}}}\nanonymous: {}\n")
@@ -90,7 +90,7 @@ func TestDeletedFileChangesNothing(t *testing.T) {
 	}
 }
 
-// watched runs a directory in virtual time.
+// watched runs a Directory's file watcher in virtual time.
 func watched(t *testing.T, text string, play func(d *Directory, log *logBuffer)) {
 	d, log := openLogged(t, text)
 	log.take()
@@ -101,20 +101,20 @@ func watched(t *testing.T, text string, play func(d *Directory, log *logBuffer))
 			defer close(ended)
 			d.Run(ctx)
 		}()
-		time.Sleep(time.Millisecond) // so that steps of filewatch.Interval come between two looks
+		time.Sleep(time.Millisecond) // so that steps of filewatch.Interval fall between two polls
 		play(d, log)
 		cancel()
 		simtest.Receive(t, ended)
 	})
 }
 
-func TestChangedFileIsTakenOnceItStandsStill(t *testing.T) {
+func TestChangedFileIsLoadedOnceItIsStable(t *testing.T) {
 	watched(t, twoTenants(""), func(d *Directory, log *logBuffer) {
 		time.Sleep(5 * filewatch.Interval)
 		if got := log.take(); got != "" {
 			t.Errorf("nothing changed, logged %s", got)
 		}
-		rewrite(t, d.path, "tenants:\n- {name: acme}\n") // half written, and valid
+		rewrite(t, d.path, "tenants:\n- {name: acme}\n") // half written, but valid
 		time.Sleep(filewatch.Interval)
 		rewrite(t, d.path, twoTenants("- {name: third, keys: ["+Hash("third")+"]}\n"))
 		time.Sleep(filewatch.Interval)
@@ -148,8 +148,9 @@ func TestFileWithFaultsIsLoggedOnce(t *testing.T) {
 	})
 }
 
-// Mounted secrets change by a link to another folder, with all times as they like.
-func TestFileBehindAChangedLinkIsTaken(t *testing.T) {
+// A mounted Secret changes through a symlink to another directory, and its modification times can
+// be anything.
+func TestFileBehindAChangedSymlinkIsLoaded(t *testing.T) {
 	dir := t.TempDir()
 	at := time.Unix(1e9, 0)
 	for name, key := range map[string]string{"one": "key-1", "two": "key-2"} {
@@ -349,7 +350,7 @@ func TestAnonymousIsForRequestsWithoutAKeyOnly(t *testing.T) {
 	}
 }
 
-func TestTwoKeysOfOneTenantNameIt(t *testing.T) {
+func TestTwoKeysOfOneTenantInARequestIdentifyIt(t *testing.T) {
 	d := open(t, "tenants:\n- name: acme\n  keys: ["+Hash(acmeKey)+", "+Hash(otherKey)+"]\n")
 	if found, err := d.Find(http.Header{"X-Api-Key": {acmeKey}, "Api-Key": {otherKey}}); err != nil || found.Name != "acme" {
 		t.Errorf("got %v, %v", found, err)
@@ -365,7 +366,7 @@ func TestRefusalOfAPlaceholderSaysHowAnonymousClientsGetIn(t *testing.T) {
 	}
 }
 
-func TestKeyCountsUntilItExpires(t *testing.T) {
+func TestKeyIsValidUntilItExpires(t *testing.T) {
 	d := open(t, "tenants:\n- name: acme\n  keys: [{hash: "+Hash(acmeKey)+", expires: 2027-01-31}]\n")
 	h := http.Header{"X-Api-Key": {acmeKey}}
 	end := time.Date(2027, 2, 1, 0, 0, 0, 0, time.UTC)
@@ -403,7 +404,7 @@ func TestEachResultIsCounted(t *testing.T) {
 	}
 }
 
-func TestKeysAreHashedAsOthersDo(t *testing.T) {
+func TestKeyHashesMatchSha256sum(t *testing.T) {
 	// printf abc | sha256sum
 	if got := Hash("abc"); got != "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad" {
 		t.Errorf("got %s", got)

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func TestExpiryTakesEachFormThatMeansOneTime(t *testing.T) {
+func TestExpiryAcceptsEachUnambiguousTimeFormat(t *testing.T) {
 	for want, texts := range map[string][]string{
 		"2027-02-01T00:00:00Z": {
 			"2027-01-31", "2027-1-31", "2027/01/31", "2027.01.31", "20270131", "31.01.2027", "31. 1. 2027", "31/1/2027", "01/31/2027", "1-31-2027",
@@ -28,7 +28,7 @@ func TestExpiryTakesEachFormThatMeansOneTime(t *testing.T) {
 	}
 }
 
-func TestExpiryNamesWhyItIsRefused(t *testing.T) {
+func TestExpiryErrorGivesTheReason(t *testing.T) {
 	for want, texts := range map[string][]string{
 		"the day or the month may come first: want 2027-02-01 or 2027-01-02": {"01/02/2027", "1.2.2027", "01-02-2027 18:00Z"},
 		"its year does not have four digits":                                 {"31.01.27", "27-01-31", "31-Jan-27"},

@@ -71,8 +71,9 @@ tenants:
 	}
 }
 
-// The keyring's values are stored, and another text for the same tenant would look like an edit.
-func TestExportKeepsItsMembersAndTheirOrder(t *testing.T) {
+// The keyring stores the exported text, so a different text for the same tenant would look like an
+// edit.
+func TestExportKeepsItsFieldsAndTheirOrder(t *testing.T) {
 	d, err := Open(simtest.WriteFile(t, "keys.yaml", `
 tenants:
 - name: acme
@@ -158,7 +159,7 @@ func FuzzImport(f *testing.F) {
 	})
 }
 
-func TestSettingsFromTwoNodesThatDoNotFitTogetherLockNobodyOut(t *testing.T) {
+func TestConflictingSettingsFromTwoNodesLockNobodyOut(t *testing.T) {
 	d := newShared("x", nil)
 	err := d.Use(keyring.Contents{Tenants: map[string]string{"a": `{"name":"a","models":["m"],"per_model":{"other":{"concurrent":1}},"limits":{"burst":"5s"}}`}})
 	if got, want := string(d.ExportFile("")), "tenants:\n- name: \"a\"\n  models: [\"m\"]\n"; err != nil || got != want {

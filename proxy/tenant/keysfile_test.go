@@ -14,7 +14,7 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// withKeys writes the hashes of the keys k1 to k4 and anon where a text names them.
+// withKeys replaces the placeholders for the keys k1 to k4 and anon in text with their hashes.
 func withKeys(text string) string {
 	for i := range 4 {
 		name := fmt.Sprint("k", i+1)
@@ -23,8 +23,8 @@ func withKeys(text string) string {
 	return text
 }
 
-// served says for each of the keys k1 to k4, and for none, whose request it is and
-// which models it may use.
+// served returns the tenant and the allowed models for each of the keys k1 to k4, and for a request
+// without a key.
 func served(d *Directory) string {
 	var all []string
 	for _, name := range []string{"k1", "k2", "k3", "k4", ""} {
@@ -135,7 +135,7 @@ func TestFaultyEntriesDoNotStopTheStart(t *testing.T) {
 	}
 }
 
-// A file that grows beyond the bounds must not keep a key alive that was taken out of it.
+// A key that was removed from the file must stop working, even if the file now exceeds its limits.
 func TestRemovedKeyEndsInAFileWithTooManyKeys(t *testing.T) {
 	longtest.SkipIfShort(t)
 	file := func(first, n int) string {
@@ -162,7 +162,7 @@ func TestRemovedKeyEndsInAFileWithTooManyKeys(t *testing.T) {
 	}
 }
 
-func TestNearBoundsOfTheKeysFileAreWarnedOfOnce(t *testing.T) {
+func TestKeysFileNearItsLimitsIsWarnedOfOnce(t *testing.T) {
 	longtest.SkipIfShort(t)
 	file := func(tenants int) string {
 		var b strings.Builder
@@ -197,13 +197,13 @@ func TestServingEveryoneWithoutALimitIsWarnedOf(t *testing.T) {
 	}
 }
 
-// Whatever is wrong with a file: no key counts that the file does not list, and no tenant
-// may use more than the old or the new file says.
+// Whatever errors a file has, no key works that the file does not list, and no tenant may use more
+// than the old or the new file allows.
 func TestFaultsNeverGiveMoreThanTheOldOrTheNewFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "keys.yaml")
 	rapid.Check(t, func(t *rapid.T) {
 		var before *snapshot
-		allowed := make(map[string]bool) // tenant and model, as any file so far has them
+		allowed := make(map[string]bool) // tenant and model pairs from any file so far
 		for step := range 3 {
 			text := "tenants:\n"
 			listed := make(map[string]bool)
@@ -243,7 +243,7 @@ func TestFaultsNeverGiveMoreThanTheOldOrTheNewFile(t *testing.T) {
 	})
 }
 
-func TestRepairedSaltFileIsTaken(t *testing.T) {
+func TestRepairedSaltFileIsLoaded(t *testing.T) {
 	d, _ := openLogged(t, withKeys("tenants:\n- {name: acme, cache_salt: old, keys: [$k1]}\n"))
 	rewrite(t, d.path, withKeys("tenants:\n- {name: acme, cache_salt_file: salt, keys: [$k1]}\n"))
 	if err := d.Reload(); err != nil || d.Tenants()[0].CacheSalt != "old" {

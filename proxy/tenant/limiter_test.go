@@ -14,7 +14,7 @@ import (
 	"kvca/state/quota"
 )
 
-// countingQuotas is Quotas that only count.
+// countingQuotas is a fake Quotas that counts usage.
 type countingQuotas struct {
 	requests, inFlight map[string]int
 	tokens             map[string]int64
@@ -54,7 +54,7 @@ func limited() *Tenant {
 	}
 }
 
-func TestATenantAndItsModelAreBothBooked(t *testing.T) {
+func TestTenantAndModelLimitsAreBothCharged(t *testing.T) {
 	q := newCountingQuotas()
 	l := NewLimiter(q, nil)
 	p, refusal := admit(l, limited(), "big", 100)
@@ -79,7 +79,7 @@ func TestATenantAndItsModelAreBothBooked(t *testing.T) {
 	}
 }
 
-func TestWhatIsRefusedByTheModelIsNotBookedForTheTenant(t *testing.T) {
+func TestRequestRejectedByAModelLimitIsNotChargedToTheTenant(t *testing.T) {
 	q := newCountingQuotas()
 	q.refuse = "acme\nbig"
 	reg := prometheus.NewPedanticRegistry()
@@ -101,7 +101,7 @@ func TestWhatIsRefusedByTheModelIsNotBookedForTheTenant(t *testing.T) {
 	}
 }
 
-func TestWhoHasNoLimitsCostsNothing(t *testing.T) {
+func TestTenantWithoutLimitsCostsNothing(t *testing.T) {
 	q := newCountingQuotas()
 	l := NewLimiter(q, nil)
 	free := &Tenant{Name: "free", PerModel: map[string]quota.Limit{"other": {Concurrent: 1}}}
@@ -138,7 +138,7 @@ func TestTenantsBeyondTheBoundShareSeries(t *testing.T) {
 	}
 }
 
-// A lone node holds its limits in any order of what comes, and forgets who is quiet.
+// A single node enforces its limits for any order of events, and forgets idle keys.
 func TestALoneNodesLimits(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		now := time.Duration(0)
@@ -220,7 +220,7 @@ func BenchmarkAdmitAtALoneNode(b *testing.B) {
 	}
 }
 
-func TestExpectedAnswerFollowsTheTenantsAnswersOfItsKind(t *testing.T) {
+func TestExpectedOutputFollowsTheTenantsResponsesOfItsKind(t *testing.T) {
 	l, job := NewLimiter(newCountingQuotas(), nil), &Tenant{Name: "job", Limits: quota.Limit{Tokens: 1000}}
 	for _, tokens := range []int64{20, 600, 300, 30_000, 900} {
 		l.LearnAnswer(job, Answer{Model: "m", MaxTokens: 32_000}, tokens)
@@ -241,7 +241,7 @@ func TestExpectedAnswerFollowsTheTenantsAnswersOfItsKind(t *testing.T) {
 	}
 }
 
-func TestRetryAfterIsThatOfTheLongerLimit(t *testing.T) {
+func TestRetryAfterComesFromTheLongerLimit(t *testing.T) {
 	l := NewLimiter(NewLocal(func() time.Duration { return 0 }), nil)
 	team := &Tenant{Name: "team", Limits: quota.Limit{Tokens: 1000}, PerModel: map[string]quota.Limit{"big": {Tokens: 10}}}
 	admit(l, team, "big", 100_000)

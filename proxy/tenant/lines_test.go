@@ -7,7 +7,7 @@ import (
 	"kvca/state/quota"
 )
 
-func TestALineIsBoundedInLengthAndBytes(t *testing.T) {
+func TestWaitQueueIsBoundedInLengthAndBytes(t *testing.T) {
 	var l lines
 	join := func(key string, w *waiter) bool { return l.join(w, key, 1<<20) }
 	for i := range maxLineLength {
@@ -24,11 +24,12 @@ func TestALineIsBoundedInLengthAndBytes(t *testing.T) {
 	}
 }
 
-func TestANewRequestDoesNotOvertakeTheLine(t *testing.T) {
+func TestNewRequestDoesNotOvertakeAWaiter(t *testing.T) {
 	l := NewLimiter(NewLocal(func() time.Duration { return 0 }), nil)
 	r := Request{Tenant: &Tenant{Name: "acme", Limits: quota.Limit{Concurrent: 1}}, MayWait: true}
 	earlier := &waiter{}
-	l.lines.join(earlier, "acme", 1) // another node has made room, and this waiter has yet to notice
+	// Another node has freed capacity, and this waiter has not noticed yet.
+	l.lines.join(earlier, "acme", 1)
 	if _, refusal := l.Book(t.Context(), Permit{}, r); refusal == nil || !refusal.MayWait {
 		t.Errorf("behind a waiter, the result is %+v", refusal)
 	}

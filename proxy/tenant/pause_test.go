@@ -16,7 +16,7 @@ func TestPausedPermitLeavesOnlyConcurrencyLimits(t *testing.T) {
 	first, _ := admit(l, limited(), "big", 100)
 	second, _ := admit(l, limited(), "big", 100)
 	first.Pause()
-	second.Pause() // beyond the limit of one
+	second.Pause() // exceeds the limit of one
 	if q.inFlight[model] != 1 || q.inFlight["acme"] != 2 {
 		t.Errorf("%v requests count, want one for the model and both for the tenant's rate", q.inFlight)
 	}

@@ -22,7 +22,7 @@ tenants:
   - $k4
 `
 
-// servedKeys is served without tenants and models. It has "-" for the access without a key.
+// servedKeys is like served, but omits tenants and models. "-" stands for access without a key.
 func servedKeys(d *Directory) string {
 	var keys []string
 	for entry := range strings.FieldsSeq(served(d)) {
@@ -32,7 +32,7 @@ func servedKeys(d *Directory) string {
 	return strings.Join(keys, " ")
 }
 
-func TestRefusedFileRevokesWhatHasLeftItsText(t *testing.T) {
+func TestRejectedFileStillRevokesKeysRemovedFromIt(t *testing.T) {
 	edit := func(pairs ...string) string { return withKeys(strings.NewReplacer(pairs...).Replace(fileInForce)) }
 	withTypo := func(pairs ...string) string { return edit(append(pairs, "[a]", "[a")...) }
 	utf16, _ := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(withTypo("  - $k3\n", "", "\n", "\r\n"))
@@ -93,7 +93,7 @@ func TestRefusedFileGrantsNothing(t *testing.T) {
 	}
 }
 
-func TestFileThatIsCutOffAnywhereRevokesNothing(t *testing.T) {
+func TestFileThatIsTruncatedAnywhereRevokesNothing(t *testing.T) {
 	const asJSON = `{"tenants":[{"name":"acme","keys":["$k1",{"hash":"$k2","expires":"2999-01-31"}]},{"name":"beta","keys":["$k3"]}],"anonymous":{}}`
 	for _, text := range []string{withKeys(fileInForce), withKeys(asJSON)} {
 		s := open(t, text).snapshot.Load()
@@ -129,7 +129,7 @@ func FuzzRefusedFileGrantsNothing(f *testing.F) {
 	})
 }
 
-func TestATypoInTheWordKeysRevokesOnlyTheKeysThatHaveLeft(t *testing.T) {
+func TestTypoInTheWordKeysRevokesOnlyRemovedKeys(t *testing.T) {
 	d, _ := openLogged(t, `{tenants: [{name: a, keys: ["`+Hash("k1")+`", "`+Hash("k2")+`"]}]}`)
 	rewrite(t, d.path, `{tenants: [{name: a, kyes: ["`+Hash("k1")+`", "`+Hash("k3")+`"]}]}`)
 	if err := d.Reload(); err != nil || !d.HasFaults() || servedKeys(d) != "k1" {

@@ -16,7 +16,7 @@ func TestHeadroomGrowsWithTheMoreImportantTenants(t *testing.T) {
 	}
 }
 
-func TestReservesOfAHundredPercentChangeNoReserve(t *testing.T) {
+func TestReservesOfAHundredPercentOrMoreAreRejected(t *testing.T) {
 	file := func(acme, beta float64) string {
 		return withKeys(fmt.Sprintf("tenants:\n- {name: acme, keys: [$k1], reserved_percent: %v}\n- {name: beta, keys: [$k2], reserved_percent: %v}\n", acme, beta))
 	}

@@ -33,7 +33,7 @@ func TestSaltsThatEveryoneCanReadAreWarnedOf(t *testing.T) {
 	}
 }
 
-func TestSaltThatCameForItsFileIsNotShown(t *testing.T) {
+func TestSaltGivenAsAFileNameIsNotShown(t *testing.T) {
 	const salt = "5f1d7a84db00d2fce00b31a7fc73224f"
 	r := readText("keys.yaml", []byte("tenants: [{name: acme, cache_salt_file: "+salt+"}]\n"))
 	if err := r.err(); err == nil || strings.Contains(err.Error(), salt) || !strings.Contains(err.Error(), "cache_salt_file: no such file") {

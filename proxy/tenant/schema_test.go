@@ -14,16 +14,16 @@ import (
 	"kvca/state/quota"
 )
 
-// someHash is the hash of a key that tests don't need.
+// someHash returns the hash of a key whose value does not matter to the test.
 func someHash(n int) string { return Hash(fmt.Sprint("test key ", n)) }
 
-// read parses a file's text as if it lay in an empty folder.
+// read parses text as a keys file in an empty directory.
 func read(t *testing.T, text string) (*snapshot, error) {
 	t.Helper()
 	return parse(filepath.Join(t.TempDir(), "keys.yaml"), text)
 }
 
-// parse reads a keys file as at the start.
+// parse parses a keys file as at startup.
 func parse(path, text string) (*snapshot, error) {
 	r := readText(path, []byte(text))
 	s := r.merge(nil)
@@ -39,7 +39,7 @@ func mustRead(t *testing.T, text string) *snapshot {
 	return s
 }
 
-func TestFileSaysAllOfATenant(t *testing.T) {
+func TestFileSetsEveryFieldOfATenant(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "salt"), []byte(" from a file\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -100,7 +100,7 @@ tenants:
 	}
 }
 
-func TestHashMayStandInEachOfYAMLsWays(t *testing.T) {
+func TestHashMayUseEachYAMLStyle(t *testing.T) {
 	hash := someHash(1)
 	for _, text := range []string{
 		"tenants:\n- name: a\n  keys:\n  - " + hash,
@@ -120,14 +120,15 @@ func TestHashMayStandInEachOfYAMLsWays(t *testing.T) {
 	}
 }
 
-func TestFileOfNobodyButAnonymousWillDo(t *testing.T) {
+func TestFileWithOnlyAnonymousIsValid(t *testing.T) {
 	s := mustRead(t, "# "+strings.Repeat("-", 80)+"\nanonymous: {name: guests, trusted: true}")
 	if len(s.tenants) != 1 || s.anonymous == nil || s.anonymous.Name != "guests" || !s.anonymous.Trusted {
 		t.Errorf("got %+v", s)
 	}
 }
 
-// Whoever takes the last key away in a hurry must not find the old file in force.
+// If an operator removes a tenant's last key in a hurry, the file must load, or the old key would
+// stay valid.
 func TestTenantMayHaveNoKeys(t *testing.T) {
 	for _, keys := range []string{"keys: []", "keys:", "class: 1"} {
 		if s := mustRead(t, "tenants:\n- name: acme\n  "+keys+"\n"); len(s.keys) != 0 || len(s.tenants) != 1 {
@@ -136,7 +137,7 @@ func TestTenantMayHaveNoKeys(t *testing.T) {
 	}
 }
 
-func TestFaultsSayLineKeyAndWhatIsWanted(t *testing.T) {
+func TestErrorsReportTheLineTheKeyAndWhatIsExpected(t *testing.T) {
 	const head = "tenants:\n- name: acme\n  " // so that what follows is on line 3
 	one, two := someHash(1), someHash(2)
 	for _, c := range []struct{ text, want string }{
@@ -197,7 +198,7 @@ func TestFaultsSayLineKeyAndWhatIsWanted(t *testing.T) {
 	}
 }
 
-func TestAllFaultsAreToldAtOnce(t *testing.T) {
+func TestAllErrorsAreReportedAtOnce(t *testing.T) {
 	_, err := read(t, "tenants:\n- name: a\n  class: x\n  weight: y\n  unknown: z\n- name: b c\n")
 	if err == nil || strings.Count(err.Error(), "\n") != 3 {
 		t.Errorf("want four lines, got %v", err)
@@ -208,7 +209,7 @@ func TestAllFaultsAreToldAtOnce(t *testing.T) {
 	}
 }
 
-// Whatever an operator puts where, a fault never shows what may be a key or a salt.
+// Wherever an operator puts a secret, an error message never shows what may be a key or a salt.
 func TestFaultsShowNoSecret(t *testing.T) {
 	const secret = "kvca-SECRET0SECRET0SECRET0SECRET0SECRET0SECRET0"
 	const head = "tenants:\n- name: acme\n  "
@@ -258,7 +259,7 @@ func TestFileIsBounded(t *testing.T) {
 	}
 	b.Reset()
 	b.WriteString("tenants:\n- name: a\n  per_model:\n")
-	for i := range maxModels + 1 { // left out in silence, a model would have no limit
+	for i := range maxModels + 1 { // a model that is silently dropped would have no limit
 		fmt.Fprintf(&b, "    m%d: {concurrent: 1}\n", i)
 	}
 	if _, err := read(t, b.String()); err == nil || !strings.Contains(err.Error(), "more than 1024 models") {
@@ -297,7 +298,7 @@ func FuzzParse(f *testing.F) {
 	f.Add("? a\n: b\n---\n|\n x\n")
 	f.Fuzz(func(t *testing.T, text string) {
 		if strings.Contains(text, "cache_salt_file") {
-			t.Skip() // reads what the text says
+			t.Skip() // parse would read an arbitrary file
 		}
 		s, err := parse("keys.yaml", text)
 		if s == nil && err == nil {
@@ -327,7 +328,7 @@ func TestKeyWithAnEmptyNoteIsValid(t *testing.T) {
 	}
 }
 
-// The refusal of an unknown key lists the known ones.
+// The test gets the list of valid fields from the error for an unknown one.
 func TestManualNamesEachKeyOfTheFile(t *testing.T) {
 	page, err := os.ReadFile("../../docs/keys-and-usage.md")
 	if err != nil {

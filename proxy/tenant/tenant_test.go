@@ -2,7 +2,7 @@ package tenant
 
 import "testing"
 
-func TestTenantMayUseWhatItsModelsName(t *testing.T) {
+func TestTenantMayUseTheModelsThatItLists(t *testing.T) {
 	for _, c := range []struct {
 		models []string
 		model  string
