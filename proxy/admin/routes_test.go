@@ -13,8 +13,8 @@ import (
 
 var healthChecks = []string{"/healthz", "/readyz", "/health", "/health_generate", "/liveness", "/readiness"}
 
-// openRoutes has every request that needs less than Full. It is a second list on purpose: opening
-// a route takes an edit here too.
+// openRoutes lists every request that needs less than Full access. It duplicates the route table on
+// purpose, so that opening a route requires an edit here too.
 var openRoutes = map[Level][]string{
 	Public: append(getAndHead(healthChecks...), "GET /", "GET /page/"),
 	Status: getAndHead("/metrics", "/cluster/status", "/backends", "/cache", "/live", "/workers", "/list_workers", "/get_loads"),
@@ -69,7 +69,7 @@ func TestOnlyTheListedRoutesNeedLessThanFullAccess(t *testing.T) {
 	}
 }
 
-// The node serves the paths of setup.IsHealthPath before it looks at a level.
+// The node serves the paths of setup.IsHealthPath before it checks the access level.
 func TestOnlyPublicRoutesAreHealthPaths(t *testing.T) {
 	for _, route := range new(API).routes() {
 		path := route.pattern[strings.Index(route.pattern, "/"):]

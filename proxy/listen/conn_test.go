@@ -16,7 +16,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// A connection that was opened ahead of need may wait; headers that have begun may not.
+// A pre-opened connection may stay idle. The header timeout applies only once headers have begun.
 func TestAConnectionMayWaitForItsFirstRequest(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -41,8 +41,8 @@ func TestAConnectionMayWaitForItsFirstRequest(t *testing.T) {
 	})
 }
 
-// newSecureServer serves what a request knows of its TLS, and asks for certificates of
-// clients.
+// newSecureServer starts a server that requests client certificates, and responds with the
+// request's TLS state.
 func newSecureServer(t *testing.T) (address string, client *tls.Config) {
 	t.Helper()
 	ca, p := newAuthority(t), newPair(t)
@@ -94,7 +94,7 @@ func TestRequestsKnowTheirTLS(t *testing.T) {
 	}
 }
 
-func TestTwoLengthsAreSeenBeneathTLS(t *testing.T) {
+func TestAmbiguousLengthIsDetectedOverTLS(t *testing.T) {
 	address, config := newSecureServer(t)
 	c, err := tls.Dial("tcp", address, config)
 	if err != nil {
@@ -118,7 +118,7 @@ func TestTwoLengthsAreSeenBeneathTLS(t *testing.T) {
 	}
 }
 
-func TestPlainHTTPIsToldOfTLS(t *testing.T) {
+func TestPlainHTTPOnATLSPortGetsAClearError(t *testing.T) {
 	address, _ := newSecureServer(t)
 	answer, err := http.Get("http://" + address)
 	if err != nil {
@@ -130,7 +130,7 @@ func TestPlainHTTPIsToldOfTLS(t *testing.T) {
 	}
 }
 
-// What the listener does for a small request beside reading and writing it.
+// This measures the listener's overhead for a small request, apart from reading and writing it.
 func BenchmarkConnOfASmallRequest(b *testing.B) {
 	l := NewListener(nil, Config{MaxConnections: 10})
 	c := newConn(nil, l)
@@ -199,7 +199,7 @@ func TestChunkWriterServesOnlyChunkedResponses(t *testing.T) {
 				}
 				io.WriteString(w, "c")
 			})
-			for range 2 { // the second on the same connection
+			for range 2 { // the second request reuses the connection
 				req, _ := http.NewRequestWithContext(t.Context(), method, scheme+address, nil)
 				resp, err := via.RoundTrip(req)
 				if err != nil {
@@ -214,7 +214,7 @@ func TestChunkWriterServesOnlyChunkedResponses(t *testing.T) {
 	}
 }
 
-func TestChunkWriterCutsTheResponseAfterAFailedWrite(t *testing.T) {
+func TestChunkWriterAbortsTheResponseAfterAFailedWrite(t *testing.T) {
 	address := serveChunks(t, Config{}, func(w http.ResponseWriter, r *http.Request) {
 		rc := http.NewResponseController(w)
 		io.WriteString(w, "a")

@@ -13,7 +13,8 @@ import (
 	"golang.org/x/net/http/httpguts"
 )
 
-// seeds are connections: what a client sends, and which request's end is in doubt.
+// framingSeeds describe connections: what a client sends, and which request has an ambiguous
+// length.
 var framingSeeds = []struct {
 	name, sent string
 	requests   int64
@@ -38,10 +39,10 @@ var framingSeeds = []struct {
 	{"large chunks", "POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n1000\r\n" + strings.Repeat("\n", 4096) + "\r\n0\r\n\r\nGET / HTTP/1.1\r\n\r\n", 2, 0},
 }
 
-func TestFramingFindsRequestsWhoseEndIsInDoubt(t *testing.T) {
+func TestFramingFindsRequestsWithAnAmbiguousLength(t *testing.T) {
 	for _, c := range framingSeeds {
 		t.Run(c.name, func(t *testing.T) {
-			for size := range len(c.sent) { // of the pieces in which it comes
+			for size := range len(c.sent) { // the size of the pieces in which the input arrives
 				f := scanInPieces([]byte(c.sent), func() int { return size + 1 })
 				if f.requests != c.requests || f.ambiguous != c.ambiguous || f.part != betweenRequests {
 					t.Fatalf("in pieces of %d: %d requests, number %d in doubt, want %d and %d", size+1, f.requests, f.ambiguous, c.requests, c.ambiguous)
@@ -68,8 +69,8 @@ func TestFramingLeavesHTTP2Alone(t *testing.T) {
 	}
 }
 
-// FuzzFramingAgreesWithNetHTTP has net/http read the same connection: for as long as
-// it accepts requests, they begin and end where framing says.
+// FuzzFramingAgreesWithNetHTTP gives net/http the same input. As long as net/http accepts requests,
+// it and framing must agree on where they begin and end.
 func FuzzFramingAgreesWithNetHTTP(f *testing.F) {
 	for i, c := range framingSeeds {
 		f.Add([]byte(c.sent), uint64(i))
@@ -110,7 +111,7 @@ func FuzzFramingAgreesWithNetHTTP(f *testing.F) {
 	})
 }
 
-// validNames is what the server checks beyond ReadRequest.
+// validNames checks the header names, as the server does in addition to ReadRequest.
 func validNames(h http.Header) bool {
 	for name := range h {
 		if !httpguts.ValidHeaderFieldName(name) {

@@ -26,7 +26,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// authority signs certificates.
+// authority is a test CA.
 type authority struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
@@ -65,7 +65,8 @@ func sign(t *testing.T, template *x509.Certificate, by *authority) (*x509.Certif
 	return cert, key, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 }
 
-// issue makes a certificate, of the authority or of its own, valid for so long.
+// issue returns a certificate that is valid for lasts. It is signed by a, or self-signed if a is
+// nil.
 func issue(t *testing.T, a *authority, lasts time.Duration) (certPEM, keyPEM []byte) {
 	t.Helper()
 	return issueFrom(t, a, time.Now().Add(-time.Hour), time.Now().Add(lasts))
@@ -85,7 +86,7 @@ func issueFrom(t *testing.T, a *authority, begins, ends time.Time) (certPEM, key
 	return certPEM, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
 }
 
-// pair are a certificate's files.
+// pair has the paths of a certificate, its key and its CA.
 type pair struct{ cert, key, ca string }
 
 func newPair(t *testing.T) pair {
@@ -128,7 +129,7 @@ func (n network) dial(t *testing.T) net.Conn {
 	return c
 }
 
-// accept takes the next connection of a listener around the network's.
+// accept returns the next connection of l, which wraps the network's listener.
 func accept(t *testing.T, l net.Listener) net.Conn {
 	t.Helper()
 	c, err := l.Accept()
@@ -146,14 +147,14 @@ func send(t *testing.T, c net.Conn, text string) {
 	}
 }
 
-// readN reads that many bytes as text.
+// readN reads n bytes as text.
 func readN(c io.Reader, n int) (string, error) {
 	b := make([]byte, n)
 	n, err := io.ReadFull(c, b)
 	return string(b[:n]), err
 }
 
-// logText is what was logged, by whichever goroutine.
+// logText collects log output, and is safe for concurrent use.
 type logText struct {
 	mu sync.Mutex
 	b  bytes.Buffer

@@ -68,7 +68,7 @@ func (g *gateway) closed(reason string) float64 {
 	return testutil.ToFloat64(g.metrics.closed.WithLabelValues("listen", reason))
 }
 
-// ask sends a request and returns the status of its answer, 0 for none within 5 s.
+// ask sends a request and returns its status, or 0 if there is no response within 5 s.
 func ask(t *testing.T, c net.Conn, path string) int {
 	t.Helper()
 	if _, err := io.WriteString(c, "GET "+path+" HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
@@ -84,7 +84,7 @@ func ask(t *testing.T, c net.Conn, path string) int {
 	return answer.StatusCode
 }
 
-// isClosed is whether the other side has closed the connection.
+// isClosed reports whether the other side has closed the connection.
 func isClosed(c net.Conn) bool {
 	c.SetReadDeadline(time.Now().Add(time.Millisecond))
 	_, err := c.Read(make([]byte, 1))
@@ -92,11 +92,11 @@ func isClosed(c net.Conn) bool {
 	return err != nil && !(errors.As(err, &late) && late.Timeout())
 }
 
-func TestTheLongestIdleConnectionMakesRoom(t *testing.T) {
+func TestLongestIdleConnectionIsClosedAtTheLimit(t *testing.T) {
 	withGateway(t, Config{MaxConnections: 3}, func(g *gateway) {
 		silent, answered, arriving := g.dial(g.T), g.dial(g.T), g.dial(g.T)
 		ask(g.T, answered, "/")
-		io.WriteString(arriving, "GET / HT") // has begun to arrive
+		io.WriteString(arriving, "GET / HT") // a request has begun to arrive
 		time.Sleep(2 * time.Second)
 		if status := ask(g.T, g.dial(g.T), "/"); status != 200 || !isClosed(silent) || isClosed(answered) || isClosed(arriving) {
 			g.Errorf("the first client too many: %d; closed: %v %v %v", status, isClosed(silent), isClosed(answered), isClosed(arriving))
@@ -113,7 +113,7 @@ func TestTheLongestIdleConnectionMakesRoom(t *testing.T) {
 	})
 }
 
-func TestAConnectionAnswered401MakesRoomFirst(t *testing.T) {
+func TestConnectionThatGot401IsClosedFirstAtTheLimit(t *testing.T) {
 	withGateway(t, Config{MaxConnections: 3}, func(g *gateway) {
 		silent, refused, reformed := g.dial(g.T), g.dial(g.T), g.dial(g.T)
 		time.Sleep(time.Minute)
@@ -126,7 +126,7 @@ func TestAConnectionAnswered401MakesRoomFirst(t *testing.T) {
 	})
 }
 
-func TestNoRequestIsCutToMakeRoom(t *testing.T) {
+func TestNoActiveRequestIsClosedAtTheLimit(t *testing.T) {
 	withGateway(t, Config{MaxConnections: 2}, func(g *gateway) {
 		var asking sync.WaitGroup
 		for range 2 {
@@ -155,8 +155,8 @@ func TestNoRequestIsCutToMakeRoom(t *testing.T) {
 	})
 }
 
-// A burst of clients that all have a request at once is served in turn.
-func TestConnectionsThatJustCameAreNotCut(t *testing.T) {
+// A burst of clients that all send a request at once is served one after another.
+func TestNewConnectionsAreNotClosedAtTheLimit(t *testing.T) {
 	withGateway(t, Config{MaxConnections: 2}, func(g *gateway) {
 		var asking sync.WaitGroup
 		for range 10 {
@@ -205,7 +205,7 @@ func TestHTTP2IsIdleWithoutStreams(t *testing.T) {
 }
 
 // The server learns of a stream a moment after its first bytes were read.
-func TestAStreamThatBeginsAfterA401IsNotCut(t *testing.T) {
+func TestStreamThatBeginsAfterA401IsNotClosed(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		l := NewListener(n, Config{MaxConnections: 1})
@@ -227,7 +227,7 @@ func TestAStreamThatBeginsAfterA401IsNotCut(t *testing.T) {
 	})
 }
 
-func TestClosingTheListenerEndsAWaitForAPlace(t *testing.T) {
+func TestClosingTheListenerEndsAWaitForAConnectionSlot(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		l := NewListener(n, Config{MaxConnections: 1})
@@ -293,8 +293,8 @@ func TestOutOfDescriptorsIsLoggedAndClosesIdleConnections(t *testing.T) {
 	})
 }
 
-// net/http ends its half of a TCP connection first, so that the answer is not lost.
-func TestHalvesAreClosedThroughAllLayers(t *testing.T) {
+// net/http half-closes a TCP connection first, so that the response is not lost.
+func TestHalfCloseWorksThroughAllLayers(t *testing.T) {
 	inner, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -21,7 +21,7 @@ func prefixes(list ...string) (out []netip.Prefix) {
 	return out
 }
 
-// binary2 is a header of version 2.
+// binary2 returns a PROXY protocol header of version 2.
 func binary2(command, family byte, addresses string) string {
 	b := append([]byte(binStart), command, family)
 	b = binary.BigEndian.AppendUint16(b, uint16(len(addresses)))
@@ -122,8 +122,8 @@ func FuzzProxyHeader(f *testing.F) {
 	})
 }
 
-// meet is a connection that a listener with these trusted networks has accepted; the
-// client is in 10.0.0.0/16.
+// meet returns a connection accepted by a listener that trusts the given networks. The client is in
+// 10.0.0.0/16.
 func meet(t *testing.T, trusted string) (client, server net.Conn, log *logText) {
 	t.Helper()
 	n := newNetwork(t)
@@ -133,7 +133,8 @@ func meet(t *testing.T, trusted string) (client, server net.Conn, log *logText) 
 	return client, accept(t, l), log
 }
 
-// trickle sends a text in steps, a millisecond apart; what it returns waits for that.
+// trickle sends text in pieces of step bytes, 1 ms apart. The returned function waits until it is
+// done.
 func trickle(c net.Conn, text string, step int) func() {
 	done := make(chan struct{})
 	go func() {
@@ -146,7 +147,7 @@ func trickle(c net.Conn, text string, step int) func() {
 	return func() { <-done }
 }
 
-func TestATrustedPeerTellsTheClient(t *testing.T) {
+func TestTrustedPeerSetsTheClientAddress(t *testing.T) {
 	for _, header := range []string{"PROXY TCP4 192.0.2.7 10.0.0.1 4711 443\r\n", binary2(0x21, 0x11, four+strings.Repeat("x", 1000)), "PROXY UNKNOWN\r\n", ""} {
 		for _, step := range []int{1, 7, 1 << 20} {
 			simtest.Test(t, func(t *testing.T) {
@@ -197,7 +198,8 @@ func TestATrustedPeersFaultyHeaderEndsTheConnection(t *testing.T) {
 	}
 }
 
-// Connections are opened ahead of need, and AWS's balancer sends its header only with the client's first bytes.
+// Load balancers pre-open connections, and AWS's sends its PROXY header only with the client's
+// first bytes.
 func TestATrustedPeerMayBeSilentBeforeItsHeader(t *testing.T) {
 	for header, want := range map[string]string{"": "10.", "PROXY TCP4 192.0.2.7 10.0.0.1 4711 443\r\n": "192.0.2.7:4711"} {
 		simtest.Test(t, func(t *testing.T) {
@@ -227,7 +229,7 @@ func TestASilentTrustedPeerIsClosedLikeAnIdleOne(t *testing.T) {
 	})
 }
 
-func TestAHeaderOfAnyoneElseEndsTheConnection(t *testing.T) {
+func TestHeaderFromAnUntrustedPeerEndsTheConnection(t *testing.T) {
 	for _, header := range []string{"PROXY TCP4 192.0.2.7 10.0.0.1 4711 443\r\n", "PROXY UNKNOWN\r\n", binary2(0x21, 0x11, four)} {
 		for _, step := range []int{1, 5, 100} {
 			simtest.Test(t, func(t *testing.T) {
@@ -247,7 +249,7 @@ func TestAHeaderOfAnyoneElseEndsTheConnection(t *testing.T) {
 	}
 }
 
-func TestAnyoneElseWithoutHeaderPasses(t *testing.T) {
+func TestUntrustedPeerWithoutAHeaderPasses(t *testing.T) {
 	for _, text := range []string{"POST / HTTP/1.1\r\n", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "PROXIES", "\r\n\r\nGET / HTTP/1.1\r\n", "\x16\x03\x01"} {
 		for _, step := range []int{1, 5, 100} {
 			simtest.Test(t, func(t *testing.T) {
@@ -261,7 +263,7 @@ func TestAnyoneElseWithoutHeaderPasses(t *testing.T) {
 	}
 }
 
-func TestRequiredHeaderIsAskedOfTrustedPeersOnly(t *testing.T) {
+func TestHeaderIsRequiredOnlyFromTrustedPeers(t *testing.T) {
 	for _, c := range []struct {
 		trusted, sent, read string
 		warnings            int

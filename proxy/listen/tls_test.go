@@ -22,7 +22,7 @@ import (
 	"kvca/internal/filewatch"
 )
 
-// open makes a TLS of a certificate that lasts for so long.
+// open returns a TLS whose certificate is valid for lasts.
 func open(t *testing.T, p pair, lasts time.Duration, change func(*TLSConfig)) (*TLS, *logText, *prometheus.Registry) {
 	t.Helper()
 	cert, key := issue(t, nil, lasts)
@@ -40,7 +40,7 @@ func open(t *testing.T, p pair, lasts time.Duration, change func(*TLSConfig)) (*
 	return c, log, reg
 }
 
-// handshake connects to a server with c and says what came of it.
+// handshake connects to a server that uses c, and returns the result.
 func handshake(t *testing.T, c *TLS, client *tls.Config) (tls.ConnectionState, error) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -63,7 +63,7 @@ func handshake(t *testing.T, c *TLS, client *tls.Config) (tls.ConnectionState, e
 		return tls.ConnectionState{}, err
 	}
 	defer conn.Close()
-	if _, err := readN(conn, 1); err != nil { // TLS 1.3 says only now that it wants another certificate
+	if _, err := readN(conn, 1); err != nil { // TLS 1.3 reports a rejected certificate only now
 		return tls.ConnectionState{}, err
 	}
 	return conn.ConnectionState(), nil
@@ -94,7 +94,7 @@ func TestVersionsAndProtocolsAreNegotiated(t *testing.T) {
 	}
 }
 
-func TestClientsNeedACertificateOfTheAuthority(t *testing.T) {
+func TestClientsNeedACertificateFromTheCA(t *testing.T) {
 	ours, theirs := newAuthority(t), newAuthority(t)
 	p := newPair(t)
 	write(t, p.ca, ours.pem)
@@ -123,7 +123,7 @@ func TestClientsNeedACertificateOfTheAuthority(t *testing.T) {
 	}
 }
 
-func TestChangedFilesComeIntoForceTogether(t *testing.T) {
+func TestChangedFilesTakeEffectTogether(t *testing.T) {
 	p := newPair(t)
 	simtest.Test(t, func(t *testing.T) {
 		c, log, reg := open(t, p, year, nil)
@@ -176,8 +176,8 @@ kvca_tls_reload_total{result="ok"} 1
 	})
 }
 
-// Who asked for a reload logs what was wrong: the looks that follow do not say it again.
-func TestAFaultThatAReloadReturnedIsNotSaidOnceMore(t *testing.T) {
+// The caller of a reload logs its error, so the periodic file checks must not log it again.
+func TestErrorThatAReloadReturnedIsNotLoggedAgain(t *testing.T) {
 	expired, expiredKey := issue(t, nil, -time.Minute)
 	other, _ := issue(t, nil, year)
 	for name, spoil := range map[string]func(pair){
@@ -212,8 +212,9 @@ func TestAFaultThatAReloadReturnedIsNotSaidOnceMore(t *testing.T) {
 	}
 }
 
-// A clock that is a little behind the issuer's must not keep a certificate out for ever.
-func TestACertificateThatBeginsLaterIsTakenThen(t *testing.T) {
+// If our clock is slightly behind the issuer's, a new certificate must still be loaded once it is
+// valid.
+func TestNotYetValidCertificateIsLoadedWhenItBecomesValid(t *testing.T) {
 	p := newPair(t)
 	simtest.Test(t, func(t *testing.T) {
 		c, log, _ := open(t, p, year, nil)
@@ -261,8 +262,8 @@ func TestAKeyThatAnyoneCanReadIsWarnedOf(t *testing.T) {
 	}
 }
 
-// The whole of it, as it is put together for clients: the PROXY protocol, TLS and HTTP/2.
-func TestClientsOfABalancerAreSeenThroughTLS(t *testing.T) {
+// This tests the whole listener stack: the PROXY protocol, TLS and HTTP/2.
+func TestClientAddressBehindABalancerIsSeenThroughTLS(t *testing.T) {
 	c, log, _ := open(t, newPair(t), year, nil)
 	inner, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// checkHealth starts a server, and asks it once.
+// checkHealth starts a server, and sends it one health check.
 func checkHealth(t *testing.T, cfg Config, client *tls.Config, service string) (serving bool, code codes.Code) {
 	server, err := New(cfg)
 	if err != nil {

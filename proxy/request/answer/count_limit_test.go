@@ -10,7 +10,8 @@ import (
 	"testing/iotest"
 )
 
-// readLimited returns what the client gets of a body if a tenth of each prompt is its own.
+// readLimited returns the body as the client gets it, with the cached tokens limited to a tenth of
+// the prompt.
 func readLimited(contentType string, body io.Reader) (string, error) {
 	resp := &http.Response{StatusCode: 200, Header: http.Header{"Content-Type": {contentType}}, Body: io.NopCloser(body), ContentLength: -1}
 	a, limit := NewReader(resp, API{}), NewCountLimit(func(prompt int64) int64 { return prompt / 10 })
@@ -51,7 +52,7 @@ func TestCountLimitLowersEveryFormOfCount(t *testing.T) {
 			`{"message":{"tool_calls":[{"n":5}]},"context":[1,2],"logprobs":[{"bytes":[9],"p":-1}],"prompt_eval_count":1000,"prompt_eval_cached_count":900,"prompt_eval_duration":55,"eval_count":7}`,
 			`{"message":{"tool_calls":[{"n":5}]},"context":[1,2],"logprobs":[{"bytes":[9],"p":-1}],"prompt_eval_count":1000,"prompt_eval_cached_count":100,"prompt_eval_duration":0,"eval_count":7}`,
 		},
-		// These stay as they are: a count within the limit, and what the client or the model has written.
+		// These stay unchanged: a count within the limit, and text from the client or the model.
 		{`{"usage":{"prompt_tokens":1000,"prompt_tokens_details":{"cached_tokens":64}}}`},
 		{`{"usage":{"prompt_tokens":1000,"cost":0.10,"prompt_tokens_details":{"cached_tokens":64.0,"cache_write_tokens":936},"prompt_cache_miss_tokens":936}}`},
 		{`{"tokens_cached":1007,"timings":{"cache_n":64,"prompt_n":936,"prompt_ms":9.0,"prompt_per_second":1.0e5}}`},
@@ -64,7 +65,8 @@ func TestCountLimitLowersEveryFormOfCount(t *testing.T) {
 		for contentType, frame := range map[string]func(string) string{
 			"application/json":  func(s string) string { return "\n " + strings.Replace(s, `":`, "\":\n", 1) },
 			"text/event-stream": func(s string) string { return ": cache\r\n\r\ndata: " + s + "\r\n\r\ndata:" + s + "\n\n" },
-			"text/event-stream; charset=utf-8": func(s string) string { // events of several data lines, the first one without an empty line after it
+			// These events have several data lines, and the first has no empty line after it.
+			"text/event-stream; charset=utf-8": func(s string) string {
 				lines := "data: " + strings.ReplaceAll(s, `":`, "\":\r\n: note\r\ndata:") + "\r\n"
 				return "data: {\n\n" + lines + lines + "\r\ndata: [DONE]\n\n"
 			},

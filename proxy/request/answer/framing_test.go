@@ -9,7 +9,8 @@ import (
 	"kvca/proxy/request/apierror"
 )
 
-// drawEvent writes an event's JSON in one of the forms that the standard for server-sent events allows.
+// drawEvent writes an event's JSON in one of the forms that the standard for server-sent events
+// allows.
 func drawEvent(t *rapid.T, data, lineEnd string) string {
 	if rapid.Bool().Draw(t, "several lines") {
 		data = strings.NewReplacer(`,"`, ",\n\"", `:{`, ":\n{", `}}`, "}\n}").Replace(data)
@@ -44,7 +45,7 @@ func TestStreamIsReadInAnyValidFormUnderAnyContentType(t *testing.T) {
 	})
 }
 
-func TestErrorEventOfSeveralLinesIsWithheldWhole(t *testing.T) {
+func TestMultilineErrorEventIsWithheldEntirely(t *testing.T) {
 	w := newScannerOf(eventStream, chatAPI)
 	lines := []string{"data: {\"error\": {\n", "data: \"code\": 400,\n", "data: \"message\": \"no\"}}\n"}
 	for _, line := range lines {

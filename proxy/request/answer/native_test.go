@@ -9,7 +9,7 @@ import (
 	"kvca/proxy/request/apierror"
 )
 
-func TestUsageIsReadAsSlotEnginesReportIt(t *testing.T) {
+func TestUsageIsReadAsLlamaCppStyleEnginesReportIt(t *testing.T) {
 	const timings = `"timings":{"cache_n":900,"prompt_n":100,"prompt_ms":12.5,"predicted_n":500}}`
 	const prefill = 12500 * time.Microsecond
 	completion := `{"tokens_predicted":500,"tokens_evaluated":1000,"prompt":"` + strings.Repeat("x", maxLine) + `",` + timings

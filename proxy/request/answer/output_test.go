@@ -26,7 +26,7 @@ func chatChunk(delta string) string {
 		`"choices":[{"index":0,"delta":` + delta + `,"logprobs":null,"finish_reason":null}]}` + "\n\n"
 }
 
-// chatStream has n chunks, which take the texts in turn.
+// chatStream returns a stream of n chunks, which cycle through the texts.
 func chatStream(n int, texts ...string) string {
 	stream := chatChunk(roleDelta)
 	for i := range n {
@@ -73,7 +73,7 @@ func TestOutputTokensAreReportedOrEstimated(t *testing.T) {
 	}
 }
 
-func TestChunkWithOnlyTheRoleOpensAnAnswerAndDoesNotBeginIt(t *testing.T) {
+func TestRoleOnlyChunkOpensAResponseButIsNotOutput(t *testing.T) {
 	role := chatChunk(roleDelta)
 	for stream, began := range map[string]bool{
 		role:        false,

@@ -11,7 +11,7 @@ import (
 	"kvca/proxy/request/apierror"
 )
 
-// pieces is a body whose reads return at most so many bytes, in turn.
+// pieces is a body whose reads are limited to the given sizes, in rotation.
 type pieces struct {
 	io.Reader
 	sizes []int
@@ -23,7 +23,7 @@ func (p *pieces) Read(b []byte) (int, error) {
 	return p.Reader.Read(b[:min(len(b), p.sizes[p.reads%len(p.sizes)])])
 }
 
-func TestClientGetsAllBeforeAnAbortAndNothingOfItHoweverItIsCut(t *testing.T) {
+func TestClientGetsOnlyTheBytesBeforeAnAbortAtAnyReadSize(t *testing.T) {
 	messages := API{Style: apierror.Anthropic, KnownEvents: true, HasText: true}
 	word := "event: content_block_delta\ndata: {\"delta\":{\"text\":\"a\"}}\n\n"
 	cases := []struct {

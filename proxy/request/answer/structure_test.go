@@ -22,7 +22,8 @@ var (
 	nativeAPI    = API{Native: true, HasText: true}
 )
 
-// ownWords are the names and values that mean something in an answer, and the signs of JSON.
+// ownWords are the field names and values that have a meaning in a response, and JSON's
+// punctuation.
 var ownWords = strings.Fields(`usage prompt_tokens input_tokens output_tokens completion_tokens cached_tokens total_tokens cache_read_input_tokens
 	timings cache_n prompt_n prompt_eval_count eval_count tokens_evaluated meta_info status cancelled failed error object detail type message response
 	response.completed response.created response.failed message_stop stop_reason finish_reason abort choices delta text done stop index id resp_other
@@ -48,10 +49,11 @@ func anyJSON(t *rapid.T, depth int) any {
 	return members
 }
 
-// A template is an answer or an event, in which ANY stands for what an engine repeats of the request, TEXT for a string, and COUNT for a number.
+// A template is a response or an event with placeholders. ANY stands for what an engine echoes from
+// the request, TEXT for a string, and COUNT for a number.
 var placeholder = regexp.MustCompile(`ANY|TEXT|COUNT|LONG`)
 
-// fill replaces the placeholders, and brings each object's members into a drawn order.
+// fill replaces the placeholders, and shuffles the fields of each object.
 func fill(t *rapid.T, template string) []byte {
 	text := placeholder.ReplaceAllStringFunc(template, func(name string) string {
 		var value any
@@ -88,7 +90,7 @@ func shuffle(t *rapid.T, text []byte, space string) []byte {
 	return []byte("{" + strings.Join(rapid.Permutation(written).Draw(t, "order"), ","+space) + "}")
 }
 
-// verdict is all that the gateway concludes from an answer.
+// verdict is everything that the gateway concludes from a response.
 type verdict struct {
 	usage                   Usage
 	aborted, failed, cutOff bool
@@ -96,7 +98,7 @@ type verdict struct {
 	id                      string
 }
 
-// decoded is an answer as encoding/json reads it.
+// decoded is a response as encoding/json reads it.
 type decoded struct {
 	ID, Status string
 	Response   *decoded
@@ -117,7 +119,7 @@ type decoded struct {
 	Cached     *int64 `json:"cached_tokens"`
 }
 
-// addTo adds what the answer or event says. Each API has only one of the names for a count.
+// addTo adds the response or event to v. Each API uses only one of the names for a count.
 func (d *decoded) addTo(v *verdict) {
 	if d == nil {
 		return
@@ -140,12 +142,13 @@ func (d *decoded) addTo(v *verdict) {
 	}
 }
 
-// anyModel is an engine at which each other name is another model.
+// anyModel is an engine that treats every different name as a different model.
 type anyModel struct{}
 
 func (anyModel) IsOtherModel(asked, answered string) bool { return asked != answered }
 
-// read passes an answer through a Reader in pieces of these sizes, and returns what the client gets if nothing is withheld for good.
+// read passes a response through a Reader in pieces of these sizes. passed is what the client gets
+// if nothing is withheld permanently.
 func read(api API, kind string, answer []byte, sizes []int) (v verdict, text int64, passed []byte) {
 	api.Model, api.Engine = "m", anyModel{}
 	body := io.NopCloser(&pieces{Reader: bytes.NewReader(answer), sizes: sizes})
@@ -171,8 +174,8 @@ const (
 	sglangCounts   = `"prompt_tokens":COUNT,"completion_tokens":COUNT,"cached_tokens":COUNT,"custom_labels":ANY`
 )
 
-// templates have the members in which each API repeats the request. An event's name follows from its type. ENDING is the first or
-// the second of endings.
+// templates have the fields in which each API echoes the request. An event's name follows from its
+// type. ENDING stands for the first or the second of endings.
 var templates = []struct {
 	api     API
 	kind    string
@@ -198,7 +201,7 @@ var templates = []struct {
 	{nativeAPI, "", []string{`{"text":TEXT,"meta_info":{"finish_reason":{"type":ENDING,"matched":ANY},` + sglangCounts + `}}`}, [2]string{`"stop"`, `"abort"`}},
 }
 
-func TestVerdictEqualsThatOfEncodingJSONWhateverIsRepeatedAndHoweverItIsCut(t *testing.T) {
+func TestVerdictMatchesEncodingJSONForAnyEchoAndReadSize(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		for _, c := range templates {
 			ending, hasNames := rapid.SampledFrom(c.endings[:]).Draw(t, "ending"), rapid.Bool().Draw(t, "names")
@@ -234,7 +237,7 @@ func TestVerdictEqualsThatOfEncodingJSONWhateverIsRepeatedAndHoweverItIsCut(t *t
 	})
 }
 
-func TestEventThatOnlyLooksLikeTheLastOneIsReadAnew(t *testing.T) {
+func TestEventThatOnlyResemblesThePreviousOneIsParsedAgain(t *testing.T) {
 	event := func(text string) string { return `data: {"choices":[{"text":"` + text + `"}]}` + "\n\n" }
 	got, text, _ := read(chatAPI, eventStream, []byte(event("a")+event(`b\"`)+event(`c","finish_reason":"abort`)), []int{1000})
 	if !got.aborted || text != 4 {
@@ -242,7 +245,7 @@ func TestEventThatOnlyLooksLikeTheLastOneIsReadAnew(t *testing.T) {
 	}
 }
 
-// factsBehind returns the facts of an event that follows others.
+// factsBehind scans the events in order, and returns the scanner's facts after the last one.
 func factsBehind(api API, events ...string) facts {
 	w := newScannerOf(eventStream, api)
 	for _, data := range events {
@@ -268,7 +271,7 @@ func FuzzFactsOfAnEventIgnoreTheOneBefore(f *testing.F) {
 	})
 }
 
-func TestHeldAnswerOfAKnownLengthGrowsItsBufferOnce(t *testing.T) {
+func TestBufferedResponseOfAKnownLengthGrowsItsBufferOnce(t *testing.T) {
 	text := `{"choices":[{"text":"` + strings.Repeat("a", 300_000) + `"}]}`
 	a := NewReader(&http.Response{StatusCode: 200, ContentLength: int64(len(text)), Body: io.NopCloser(strings.NewReader(text))}, chatAPI)
 	defer a.Release()
@@ -279,7 +282,7 @@ func TestHeldAnswerOfAKnownLengthGrowsItsBufferOnce(t *testing.T) {
 	}
 }
 
-func TestCauseOfAFailedResponseIsNotInWhatItRepeats(t *testing.T) {
+func TestFailureCauseIsNotReadFromEchoedFields(t *testing.T) {
 	for _, failure := range []string{`{"code":"server_error","message":"lost"}`, "null"} {
 		w := newScannerOf(eventStream, responsesAPI)
 		w.Feed([]byte("event: response.failed\n" + `data: {"response":{"metadata":{"error":{"code":400}},"instructions":"context length","error":` + failure + "}}\n\n"))
@@ -308,7 +311,8 @@ func FuzzVerdictIgnoresHowTheAnswerIsCut(f *testing.F) {
 		if isJSON && c.kind == "" && whole.defect == NotJSON {
 			t.Error("valid JSON is taken for none")
 		}
-		// Resume lets a stream go on behind an error at the end of a piece, and a body's first bytes may tell too little.
+		// The results may differ in two cases. Resume lets a stream continue after an error at the
+		// end of a piece, and a body's first bytes may be too few to show its format.
 		isComparable := c.kind == "" && isJSON || c.kind != "" && !whole.aborted && !whole.failed && whole.defect == NoDefect
 		if isComparable && (whole != cut || wholeText != cutText) {
 			t.Errorf("whole %+v with %d bytes of text, in pieces %+v with %d", whole, wholeText, cut, cutText)

@@ -34,7 +34,7 @@ func TestBatchCountsAsTheSumOfItsAnswers(t *testing.T) {
 	}
 }
 
-func TestOutputOfACutStreamIsEstimatedUnlessItsCountIsCurrent(t *testing.T) {
+func TestOutputOfABrokenStreamIsEstimatedUnlessItsCountIsCurrent(t *testing.T) {
 	messages := API{Style: apierror.Anthropic, KnownEvents: true, HasText: true}
 	begun := "event: message_start\n" + `data: {"message":{"usage":{"input_tokens":9,"output_tokens":1}}}` + "\n\n" +
 		strings.Repeat("event: content_block_delta\n"+`data: {"delta":{"text":"two more"}}`+"\n\n", 10)
@@ -58,7 +58,7 @@ func TestOutputOfACutStreamIsEstimatedUnlessItsCountIsCurrent(t *testing.T) {
 	}
 }
 
-func TestOnlyTheUsageEventIsHiddenHoweverTheStreamIsCut(t *testing.T) {
+func TestOnlyTheUsageEventIsHiddenAtAnyReadSize(t *testing.T) {
 	api := chatAPI
 	api.HidesUsage = true
 	const usage = `data: {"choices": [], "usage": {"prompt_tokens":9,"completion_tokens":3}}` + "\n\n"
@@ -85,7 +85,7 @@ func TestOnlyTheUsageEventIsHiddenHoweverTheStreamIsCut(t *testing.T) {
 
 const someUsage = `"usage": {"prompt_tokens":700,"completion_tokens":3,"prompt_tokens_details":{"cached_tokens":512}}`
 
-func TestUsageIsFoundWhereverItStandsAndHoweverItComes(t *testing.T) {
+func TestUsageIsFoundAtAnyPositionAndReadSize(t *testing.T) {
 	long := strings.Repeat(`word \"usage\" `, 3000)
 	for name, text := range map[string]string{
 		"at the end":        `{"text":"` + long + `",` + someUsage + `}`,

@@ -50,7 +50,7 @@ func TestALargeBodyTakesLittleMoreThanItsSize(t *testing.T) {
 	}
 }
 
-func TestWorkingCopiesWaitForEachOtherAndBodiesAreRefused(t *testing.T) {
+func TestCopiesWaitForBudgetButBodiesAreRejectedAtOnce(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		b := &bodyBudget{limit: 100}
 		start := func(reserve func(int64) bool, n int64) <-chan bool {

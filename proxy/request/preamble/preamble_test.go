@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// notes is what all nodes share. Each key has the time at which it was noted.
+// notes is the state that all nodes share. It maps each key to the time at which it was recorded.
 type notes struct {
 	now time.Duration
 	at  map[uint64]time.Duration
@@ -23,7 +23,7 @@ func (n *notes) Find(key uint64) (time.Duration, bool) {
 	return n.now - at, found && n.now-at < time.Hour
 }
 
-// conversation takes the messages that begin with "u" for the user's.
+// conversation treats the messages that begin with "u" as user messages.
 func conversation(messages ...string) *Conversation {
 	c := &Conversation{K0: 1, K1: 2, LastUser: -1}
 	for i, m := range messages {
@@ -38,7 +38,7 @@ func conversation(messages ...string) *Conversation {
 
 var examples = []string{"u 1+1", "a 2", "u 2+2", "a 4"}
 
-// turn is the request of conversation i after some answers.
+// turn returns the request of conversation i after the given number of responses.
 func turn(preamble []string, i, answers int, trailing ...string) *Conversation {
 	messages := append(slices.Clone(preamble), fmt.Sprint("u question ", i))
 	for n := range answers {
@@ -47,7 +47,7 @@ func turn(preamble []string, i, answers int, trailing ...string) *Conversation {
 	return conversation(append(messages, trailing...)...)
 }
 
-func TestConversationsThatOpenAlikeGetAndKeepTheirOwnKeys(t *testing.T) {
+func TestConversationsWithTheSameOpeningGetAndKeepTheirOwnKeys(t *testing.T) {
 	const conversations = 60
 	for name, c := range map[string]struct{ preamble, trailing []string }{
 		"examples":        {examples, nil},
@@ -93,7 +93,7 @@ func TestTurnsThatBranchFromARequestKeepItsKey(t *testing.T) {
 	}
 }
 
-func TestOrdinaryConversationsLeaveNoNotes(t *testing.T) {
+func TestOrdinaryConversationsAddNoSharedState(t *testing.T) {
 	shared, learners := newNotes(), make([]Learner, 3)
 	for i := range 3 * generationSize {
 		for answers := range learners {

@@ -5,13 +5,14 @@ import (
 	"testing"
 )
 
-// Each count is the lowest from the tokenizers of Qwen3, Llama 3.1, DeepSeek V3, gpt-oss and Gemma 3.
+// Each count is the lowest from the tokenizers of Qwen3, Llama 3.1, DeepSeek V3, gpt-oss and Gemma
+// 3.
 func TestLeastTokensStaysBelowRealCounts(t *testing.T) {
 	for name, c := range map[string]struct {
 		text       string
 		repeats    int
 		tokens     int64
-		isOrdinary bool // so the bound must also be high enough to be useful
+		isOrdinary bool // the bound must also be high enough to be useful
 	}{
 		"English":         {"The tenant shall pay the rent on the first day of each month, and keep all rooms in good order until the lease ends. ", 50, 1301, true},
 		"Chinese":         {"随着人工智能技术的快速发展，越来越多的企业开始使用大型语言模型来提高工作效率，同时也带来了新的安全问题。", 50, 1000, true},

@@ -31,7 +31,7 @@ func TestMostTokensFollowsTheKindOfText(t *testing.T) {
 // plainMostTokens is mostTokens without a table.
 func plainMostTokens(text []byte) (tokens int64) {
 	var kind byteKind
-	var room int // for further bytes of that kind in the last token
+	var room int // how many more bytes of this kind fit in the last token
 	for i := 0; i < len(text); i++ {
 		c := text[i]
 		next := kindOf(c)

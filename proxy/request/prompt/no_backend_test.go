@@ -7,7 +7,7 @@ import (
 	"kvca/router/fleet"
 )
 
-func TestAnotherTryIsAskedForOnlyWhereItMayHelp(t *testing.T) {
+func TestClientRetryIsAdvisedOnlyIfItMayHelp(t *testing.T) {
 	for _, c := range []struct {
 		standings []fleet.Standing
 		want      string

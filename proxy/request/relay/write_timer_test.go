@@ -9,7 +9,8 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// resettableStream notes a deadline in the past, at which net/http resets an HTTP/2 stream.
+// resettableStream records whether a deadline in the past was set, which makes net/http reset an
+// HTTP/2 stream.
 type resettableStream struct {
 	http.ResponseWriter
 	isReset atomic.Bool
@@ -20,7 +21,7 @@ func (s *resettableStream) SetWriteDeadline(t time.Time) error {
 	return nil
 }
 
-func TestWriteTimerResetsOnlyAfterAWriteOfTheWholeTimeout(t *testing.T) {
+func TestWriteTimerResetsOnlyIfOneWriteTakesTheWholeTimeout(t *testing.T) {
 	const timeout = time.Minute
 	for _, pause := range []time.Duration{0, timeout / 2, timeout, 3 * timeout} {
 		simtest.Test(t, func(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestFaultsOfFallbacksAndOriginsAreNamed(t *testing.T) {
+func TestErrorsInFallbacksAndOriginsAreReported(t *testing.T) {
 	cfg := DefaultConfig()
 	cfg.Aliases = map[string]string{"a": "m"}
 	cfg.Fallbacks = map[string][]string{"m": {"m", "a", "n", "n", ""}, "a": {"n"}, "x": nil}

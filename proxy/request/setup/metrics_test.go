@@ -26,7 +26,7 @@ func exposition(t *testing.T, reg *prometheus.Registry, accept string) string {
 	return string(text)
 }
 
-func TestExemplarNamesTheTraceToScrapersThatAskForIt(t *testing.T) {
+func TestExemplarHasTheTraceIDForScrapersThatRequestIt(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	m := newMetrics(reg)
 	observeWithExemplar(m.duration.WithLabelValues("/v1/chat/completions"), 0.3, "0af7651916cd43dd8448eb211c80319c")
@@ -42,7 +42,7 @@ func TestExemplarNamesTheTraceToScrapersThatAskForIt(t *testing.T) {
 	}
 }
 
-func TestUsualErrorsBeginAtZeroWithTheFirstAnswer(t *testing.T) {
+func TestCommonErrorSeriesStartAtZeroWithTheFirstResponse(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	newMetrics(reg).CountRequest(&observe.Record{Endpoint: "/v1/embeddings", Model: "m", Status: 200})
 	text := exposition(t, reg, "text/plain;version=0.0.4")

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func TestFirstTokenTimeoutIsThatOfTheWholeChain(t *testing.T) {
+func TestFirstTokenTimeoutAllowsForWrappersAroundTheSDK(t *testing.T) {
 	const minute = time.Minute
 	sdk := func(seconds string, more ...string) []string {
 		return append([]string{"X-Stainless-Lang", "python", "X-Stainless-Read-Timeout", seconds}, more...)

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestGroupTakesTheFirstNameOfAnyNodeForATime(t *testing.T) {
+func TestGroupAdoptsTheLowestNameOfAnyNodeForALimitedTime(t *testing.T) {
 	later, past := time.Now().Add(time.Hour), time.Now().Add(-time.Second)
 	f := queueFleet{newService(t, 1)}
 	for _, step := range []struct {

@@ -17,7 +17,7 @@ func arrive(s *Service, described *queue.Waiter) room.Priority {
 	return s.Priorities.priorityOf(described, "m")
 }
 
-func TestFlexRanksLastAndRaisesOnlyALoneTenant(t *testing.T) {
+func TestFlexRanksLastAndPromotesOnlyASingleTenant(t *testing.T) {
 	s := newService(t, 1)
 	for name, c := range map[string]struct {
 		roster        *tenant.Roster
@@ -37,7 +37,7 @@ func TestFlexRanksLastAndRaisesOnlyALoneTenant(t *testing.T) {
 	}
 }
 
-func TestUsersOfALoneTenantAreEqualOnlyBesideARival(t *testing.T) {
+func TestSingleTenantGetsEqualPriorityOnlyWithASecondUser(t *testing.T) {
 	for name, c := range map[string]struct {
 		users []uint64
 		want  room.Priority
@@ -60,7 +60,7 @@ func TestUsersOfALoneTenantAreEqualOnlyBesideARival(t *testing.T) {
 	}
 }
 
-func TestTwoKeysOfALoneTenantAreRivals(t *testing.T) {
+func TestTwoKeysOfASingleTenantCompete(t *testing.T) {
 	s := newService(t, 1)
 	s.cfg.Roster = func() *tenant.Roster { return nil }
 	if first, second := arrive(s, &queue.Waiter{Person: 1}), arrive(s, &queue.Waiter{Person: 2}); first != room.Alone || second != room.Equal {
@@ -68,7 +68,7 @@ func TestTwoKeysOfALoneTenantAreRivals(t *testing.T) {
 	}
 }
 
-func TestStatusJudgesRoomForFlexRequestsOnceThereAreAny(t *testing.T) {
+func TestStatusUsesTheLastPriorityOnceThereAreFlexRequests(t *testing.T) {
 	s := newService(t, 1)
 	s.cfg.Roster = func() *tenant.Roster { return nil }
 	before := s.Priorities.Last("m")

@@ -30,13 +30,14 @@ import (
 
 const (
 	benchEngines  = 320
-	benchSlots    = 16 // of each engine
+	benchSlots    = 16 // per engine
 	benchReserves = 2000
 	benchWaiters  = 5000
 )
 
-// newService has a trial on a tenth of its engines. Its tenants "0" to "1999" reserve 20 % together. The engines
-// are checked only once, so that the process does nothing but the queue's work.
+// newService returns a service with a canary on a tenth of its engines. Its tenants "0" to "1999"
+// reserve 20 % in total. The engines are checked only once, so that the process does nothing but
+// the queue's work.
 func newService(b testing.TB, engines int) *Service {
 	check := func(err error) {
 		if err != nil {
@@ -78,7 +79,8 @@ func newService(b testing.TB, engines int) *Service {
 	return s
 }
 
-// underBothLimits runs a benchmark with a number and with auto, which the engines' slots then bound.
+// underBothLimits runs a benchmark with a numeric --max-active, and with auto, where the engines'
+// slots are the limit.
 func underBothLimits(b *testing.B, run func(*testing.B, *Service)) {
 	for i, name := range []string{"number", "auto"} {
 		b.Run(name, func(b *testing.B) {
@@ -135,7 +137,7 @@ func (r *benchRequest) Book(ctx context.Context, terms Terms) (err error) {
 	return err
 }
 
-// take returns when request n has its slot. Each tenth request can use only one engine.
+// take returns when request n has its slot. Every tenth request is pinned to one engine.
 func take(ctx context.Context, s *Service, n int, tenant string) (release func(), err error) {
 	r := &benchRequest{service: s, tenant: tenant, side: SideKey{Hash: uint64(n)}}
 	if n%10 == 0 {
@@ -145,7 +147,8 @@ func take(ctx context.Context, s *Service, n int, tenant string) (release func()
 	return func() { t.Release(r.ticket.Close) }, err
 }
 
-// fill lets tenants without a reserve take all slots that they may, and benchWaiters more wait, until the benchmark ends.
+// fill makes tenants without a reserve take all slots that they may, and queues benchWaiters more
+// requests, until the benchmark ends.
 func fill(b *testing.B, s *Service) {
 	const slots = benchEngines * benchSlots
 	const requests = slots - slots/5 + benchWaiters
@@ -173,7 +176,8 @@ func cpuSeconds(b *testing.B) float64 {
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano()).Seconds()
 }
 
-// The reserved slots are free, so the queue's timer finds room that no waiter may take. The goal is 0.2 cores.
+// The reserved slots are free, so the queue's timer keeps finding capacity that no waiter may use.
+// The goal is 0.2 cores.
 func BenchmarkWaitersBesideIdleReserves(b *testing.B) {
 	underBothLimits(b, func(b *testing.B, s *Service) {
 		fill(b, s)
@@ -185,7 +189,8 @@ func BenchmarkWaitersBesideIdleReserves(b *testing.B) {
 	})
 }
 
-// 300 tenants with a reserve send one request each, which any engine of its side can take. The goal is 1 s of CPU.
+// 300 tenants with a reserve send one request each, which any engine of its canary group can take.
+// The goal is 1 s of CPU.
 func BenchmarkBurstWithManyReserves(b *testing.B) {
 	burst := func(b *testing.B, s *Service) {
 		before := cpuSeconds(b)

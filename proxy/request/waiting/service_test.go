@@ -29,7 +29,7 @@ func TestRequestThatLeavesAsItIsAdmittedEndsItsLease(t *testing.T) {
 	s.Apply(Settings{MaxActive: 4})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	for range 30 { // chance decides whether it notices before or after the queue has returned
+	for range 30 { // it may notice the abort before or after the queue has returned
 		_, err := s.Take(ctx, &leavesWhenAdmitted{benchRequest: benchRequest{service: s, tenant: "0"}}, Needs{Room: true}, new(Wait))
 		if usage := s.cfg.Queue.Usage(); err != ErrLeave || len(usage) > 0 {
 			t.Fatalf("got %v and the leases %v, want ErrLeave and none", err, usage)

@@ -8,7 +8,7 @@ import (
 	"kvca/proxy/status/observe"
 )
 
-func TestNamedTimeoutReadsTheHeadersOfTheSDKs(t *testing.T) {
+func TestTimeoutIsReadFromTheSDKsHeaders(t *testing.T) {
 	for text, want := range map[string]time.Duration{
 		"600": 10 * time.Minute, "2.5": 2500 * time.Millisecond, "1e99": maxTimeout, "": 0, "None": 0, "NaN": 0, "-1": 0, "5s": 0,
 	} {
@@ -20,7 +20,7 @@ func TestNamedTimeoutReadsTheHeadersOfTheSDKs(t *testing.T) {
 	}
 }
 
-func TestTimeoutIsLearnedFromClientsThatLeaveAtOneAge(t *testing.T) {
+func TestTimeoutIsLearnedFromClientsThatLeaveAfterTheSameTime(t *testing.T) {
 	for name, c := range map[string]struct {
 		ages               []time.Duration // all times are in seconds
 		named, later, want time.Duration

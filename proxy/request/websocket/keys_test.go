@@ -7,10 +7,10 @@ import (
 	"testing"
 )
 
-func TestKeysOfAWebSocketAreAllLookedAt(t *testing.T) {
+func TestAllKeysOfAWebSocketAreChecked(t *testing.T) {
 	for _, c := range []struct {
 		authorization, offers, left string
-		keys                        []string // that Find sees
+		keys                        []string // the keys that Find sees
 	}{
 		{"", KeyProtocol + "A, realtime", "realtime", []string{"A"}},
 		{"Bearer B", KeyProtocol + "A", "", []string{"B", "A"}},
@@ -36,7 +36,7 @@ func TestKeysOfAWebSocketAreAllLookedAt(t *testing.T) {
 	}
 }
 
-func TestAKeyAmongSubprotocolsIsLifted(t *testing.T) {
+func TestKeyInASubprotocolMovesToTheAuthorizationHeader(t *testing.T) {
 	h := http.Header{"Sec-Websocket-Protocol": {"realtime, openai-insecure-api-key.kvca-1", "openai-beta.realtime-v1"}}
 	MoveKeyToHeader(h)
 	if h.Get("Authorization") != "Bearer kvca-1" || h.Get("Sec-Websocket-Protocol") != "realtime, openai-beta.realtime-v1" {
