@@ -13,7 +13,7 @@ import (
 	"kvca/state/cbr"
 )
 
-// conversation is one conversation that is held turn by turn.
+// conversation is the state of one multi-turn conversation.
 type conversation struct {
 	seed, turn int
 	history    []string
@@ -31,10 +31,9 @@ func (a agenda) Swap(i, j int)      { a[i], a[j] = a[j], a[i] }
 func (a *agenda) Push(x any)        { *a = append(*a, x.(*conversation)) }
 func (a *agenda) Pop() any          { s := (*a)[len(*a)-1]; *a = (*a)[:len(*a)-1]; return s }
 
-// converse holds conversations of five turns in virtual time, so many at once,
-// on backends that answer in 30 ms give or take a tenth, and returns the share of
-// follow-ups on the backend of the turn before and the busiest backend's share
-// over the mean.
+// converse runs conversations of five turns in virtual time, atOnce at a time, on backends that
+// respond in 30 ms ± 10 %. kept is the fraction of follow-ups that went to the previous turn's
+// backend. most is the busiest backend's request count divided by the mean.
 func converse(g *routertest.Rig, conversations, atOnce, shared, turn int) (kept, most float64) {
 	const turns = 5
 	prompt := routertest.Text(0, shared)
@@ -86,11 +85,12 @@ func converse(g *routertest.Rig, conversations, atOnce, shared, turn int) (kept,
 	return float64(stayed) / float64(conversations*(turns-1)), float64(busiest*len(g.Members)) / float64(conversations*turns)
 }
 
-// The affinity table that routers are compared by: with no header from the
-// client, follow-ups stay where the turn before was served, and load spreads, a
-// shared system prompt or not, for turns shorter and longer than a block. At
-// light load a shared prefix is copied late, since the one backend that has it
-// can take it all; that is the rule's choice, and its bound is stated here too.
+// This table is the usual comparison of routers' affinity. Without any header from the client,
+// follow-ups must stay on the previous turn's backend and load must spread. That holds with and
+// without a shared system prompt, and for turns shorter and longer than a block.
+//
+// At light load, a shared prefix is copied late, because the one backend that has it can serve all
+// requests. That is intended, and the table bounds the resulting imbalance.
 func TestConversationsStayAndSpreadAtAnyTurnSize(t *testing.T) {
 	longtest.SkipIfShort(t)
 	longtest.SkipIfRaced(t)

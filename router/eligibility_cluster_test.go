@@ -7,9 +7,9 @@ import (
 	"kvca/state/ledger"
 )
 
-// The queue's scheduler stops counting an admitted request once its node has reported it. An owner's answer from
-// before that request can still be on its way.
-func TestOwnersLateAnswerFreesNoSlot(t *testing.T) {
+// The queue's scheduler stops counting an admitted request once its node has reported it. A reply
+// from the backend's owner that predates the request can still be in flight.
+func TestOwnersLateReplyFreesNoSlot(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	number := g.Members[0].Number
 	g.Ledger.SetRole(number, ledger.Follower)

@@ -46,7 +46,7 @@ func Example() {
 		if err != nil {
 			log.Fatal(err)
 		}
-		defer ticket.Close() // gives the load back
+		defer ticket.Close() // releases the load
 		ticket.Begin()       // the backend has begun to answer, so it has the prompt
 		d := ticket.Decision
 		fmt.Printf("%s: %s, %d of %d blocks cached\n", d.Backend, d.Reason, d.MatchedBlocks, d.ChainBlocks)

@@ -32,7 +32,7 @@ func TestBootstrapRequestsSpreadOverTheLeastLoaded(t *testing.T) {
 			}
 			least, most := 8, 12
 			if policy == "bounded-hash" {
-				least, most = 5, 13 // a quarter above the mean
+				least, most = 5, 13 // at most 25 % above the mean
 			}
 			for _, b := range g.Members {
 				if n := seen[b.ID]; n < least || n > most {
@@ -46,8 +46,8 @@ func TestBootstrapRequestsSpreadOverTheLeastLoaded(t *testing.T) {
 	}
 }
 
-// A burst with one prefix, routed before any answer, must not scatter: what is
-// on its way counts.
+// A burst with one prefix that is routed before any response must not scatter, because prompts in
+// flight count as cached.
 func TestABurstStaysTogetherBeforeTheFirstAnswer(t *testing.T) {
 	g := routertest.New(t, 8, nil)
 	prefix := routertest.Text(1, 60_000)
@@ -148,7 +148,7 @@ func TestExplainHasNoSideEffects(t *testing.T) {
 	}
 }
 
-func TestARemovedBackendLeavesNothingToItsSlot(t *testing.T) {
+func TestReusedBackendNumberInheritsNothing(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	old := g.Members[0]
 	req := routertest.Request(cbr.Bootstrap, routertest.Text(1, 4096))
@@ -171,8 +171,9 @@ func TestARemovedBackendLeavesNothingToItsSlot(t *testing.T) {
 	}
 }
 
-// An engine makes a few hundred to many thousand tokens of a picture, whatever the text.
-func TestPromptsWithMediaTeachNoRatio(t *testing.T) {
+// An image becomes a few hundred to many thousand tokens, regardless of the request's size in
+// bytes.
+func TestBytesPerTokenIsNotLearnedFromPromptsWithMedia(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	b := g.Members[0]
 	g.SetCache(b, 1280, 16)
@@ -205,7 +206,7 @@ func TestPoliciesPerModel(t *testing.T) {
 	}
 }
 
-func TestConfigurationFaultsAreToldAllAtOnce(t *testing.T) {
+func TestConfigurationErrorsAreReportedAllAtOnce(t *testing.T) {
 	c := router.DefaultConfig()
 	c.BlockSize, c.Policy, c.Policies = 12, "best", map[string]string{"m": "worst"}
 	err := c.Validate()
@@ -216,8 +217,8 @@ func TestConfigurationFaultsAreToldAllAtOnce(t *testing.T) {
 	}
 }
 
-// Forty requests at once over eight idle backends: five each, whoever asks.
-func TestChoosingIsIndivisible(t *testing.T) {
+// Forty concurrent requests over eight idle backends must give five each, in any interleaving.
+func TestChoosingABackendIsAtomic(t *testing.T) {
 	g := routertest.New(t, 8, func(c *router.Config) { c.Rand = locked(c.Rand) })
 	tickets := make([]*ticket.Ticket, 40)
 	var wg sync.WaitGroup

@@ -22,7 +22,7 @@ func stays(in Input) bool {
 	return difference < 0
 }
 
-func TestBesideAnIdleBackendTheSoonerStartWins(t *testing.T) {
+func TestSoonerStartWinsAgainstAnIdleBackend(t *testing.T) {
 	const prompt = 48_000 // 2.4 s of prefill
 	for wait, want := range map[float64]bool{2: true, 3: false} {
 		got := stays(Input{
@@ -62,7 +62,7 @@ func TestConversationDoesNotStayWhereRunningRequestsOverwriteIt(t *testing.T) {
 	}
 }
 
-func TestOnlyAnUnusedBackendDrawsASessionThatResidentsOverwrite(t *testing.T) {
+func TestOnlyAnUnusedBackendAttractsASessionThatOthersEvict(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*Input)
 		draws  bool
@@ -106,7 +106,7 @@ func priceOf(price func(*Prices, []float64), in Input) []float64 {
 	return costs
 }
 
-func TestOnlyAnAgentThatHasLostItsCacheSparesAWorkingOne(t *testing.T) {
+func TestOnlyAnAgentThatLostItsCacheAvoidsAWorkingCache(t *testing.T) {
 	const prompt = 400_000
 	for name, c := range map[string]struct {
 		isAgent bool
@@ -164,7 +164,8 @@ func TestLaterTurnsCountRequestsThatWaitForASlot(t *testing.T) {
 	}
 }
 
-// hotPrefix is a question about a document that 30 others have asked about, and whose only holder runs eight requests.
+// hotPrefix returns a question about a document that 30 others have asked about. The only backend
+// that has the document runs eight requests.
 func hotPrefix() Input {
 	const document = 160_000
 	return Input{

@@ -17,7 +17,7 @@ func TestShortPromptsDoNotDisplaceLongOnes(t *testing.T) {
 	}
 }
 
-func TestLimitIsTheGuessUntilAnAnswerHasEnded(t *testing.T) {
+func TestOutputIsEstimatedFromItsLimitUntilAResponseHasEnded(t *testing.T) {
 	var a Answers
 	query := Query{Class: ClassOf(4000, false), Limit: 24_000}
 	before := a.Expected(query)

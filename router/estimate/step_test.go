@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// steps is an engine: the seconds of an empty step, of a byte of context, and of a byte of prefill.
+// steps models an engine's step time in seconds: a base time, plus a time per byte of context and
+// per byte of prefill.
 type steps struct{ base, perContext, perPrefill float64 }
 
 var (
@@ -14,7 +15,8 @@ var (
 	cpuSteps = steps{0.005, 1.2e-6, 150e-6}
 )
 
-// sample is an answer beside contexts of up to most bytes. Fuller batches also meet more prefill.
+// sample returns a response that was decoded in a batch with up to most bytes of context. Fuller
+// batches also have more prefill.
 func (e steps) sample(r *rand.Rand, most float64) StepSample {
 	s := StepSample{Tokens: 200, Contexts: most * (0.1 + 0.9*r.Float64())}
 	s.Prefill = r.Float64() * s.Contexts / 1000
@@ -93,7 +95,7 @@ func TestStepTimeFollowsAnEngineThatBecameSlower(t *testing.T) {
 	}
 }
 
-func TestContextsNeverCountNothing(t *testing.T) {
+func TestContextShareHasALowerBound(t *testing.T) {
 	r, fit := rand.New(rand.NewPCG(1, 2)), new(stepTime)
 	for range 500 {
 		fit.add(steps{0.05, -2e-8, 0}.sample(r, 1e6), DefaultPrefillRate, true)

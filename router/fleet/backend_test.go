@@ -5,7 +5,7 @@ import (
 	"unsafe"
 )
 
-func TestAHotBackendKeepsToItsCacheLines(t *testing.T) {
+func TestBackendLayoutFitsItsCPUCacheLines(t *testing.T) {
 	var b Backend
 	if size := unsafe.Sizeof(b); size != 128 {
 		t.Errorf("a backend takes %d bytes, want whole cache lines", size)

@@ -16,7 +16,7 @@ import (
 // chatTokens is about the length of a first turn in these tests.
 const chatTokens = 2000
 
-// oneEngine is a router with one backend, whose answers the test makes up.
+// oneEngine is a router with one backend, whose responses the test supplies.
 type oneEngine struct {
 	*routertest.Rig
 	users int
@@ -28,15 +28,17 @@ func newOneEngine(t *testing.T, c fleet.Capacity) *oneEngine {
 	return &oneEngine{Rig: g}
 }
 
-// outcome may change a follow-up, and returns its cached tokens, given those of its last turn.
+// outcome may change a follow-up, and returns its cached tokens, given the tokens of the previous
+// turn.
 type outcome func(req *query.Request, last int64) int64
 
 func hits(_ *query.Request, last int64) int64 { return last }
 
 func misses(*query.Request, int64) int64 { return 0 }
 
-// returnFrom begins as many chats as make a depth in tokens, and lets up to twelve of them take a second turn from there. A busy chat
-// asks in between, so misses don't look like a flush.
+// returnFrom starts chats with a total of depth tokens, and then gives up to twelve of them a
+// second turn from that depth in the cache. A busy chat sends requests in between, so that the
+// misses don't look like a flush.
 func (e *oneEngine) returnFrom(depth int, answer outcome) {
 	var chats []*routertest.Chat
 	for range depth / chatTokens {
@@ -65,7 +67,7 @@ func gpuOnly(tokens int) fleet.Capacity {
 	return fleet.Capacity{Tokens: fleet.Count(tokens, fleet.FromEngine), GPUTokens: tokens}
 }
 
-// withTier adds a tier to a cache. One that is as large as the GPU's has an unknown size.
+// withTier adds an offloaded cache. If tokens equals the GPU's size, the offloaded size is unknown.
 func withTier(c fleet.Capacity, tokens int) fleet.Capacity {
 	c.Kind = fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheTiers, From: fleet.FromEngine}
 	c.Tokens.Value = tokens
@@ -91,7 +93,7 @@ func TestSizeBecomesTheDepthAtWhichPromptsStopHitting(t *testing.T) {
 	}
 }
 
-func TestHitOnTheLastAnswerProvesNoRoom(t *testing.T) {
+func TestHitOnTheLastResponseDoesNotProveALargerCache(t *testing.T) {
 	e := newOneEngine(t, checkpointCache(97_814, fleet.Layout{BlockTokens: 544, PoolTokens: 108_800, CheckpointTokens: 1632}))
 	for range 60 {
 		e.returnFrom(10_000, func(req *query.Request, _ int64) int64 { return req.Bytes / 4 / 544 * 544 })
@@ -134,7 +136,7 @@ func TestExplainedMissesShrinkNothing(t *testing.T) {
 	}
 }
 
-func TestCrowdedCheckpointCacheTeachesNoSizeUnderAnyPolicy(t *testing.T) {
+func TestNoSizeIsLearnedFromACrowdedCheckpointCacheUnderAnyPolicy(t *testing.T) {
 	const told = 200_000
 	for _, policy := range policy.PolicyNames() {
 		for bypass, want := range map[int64]int{0: 115_000, 4: told} {
@@ -148,7 +150,7 @@ func TestCrowdedCheckpointCacheTeachesNoSizeUnderAnyPolicy(t *testing.T) {
 	}
 }
 
-func TestOnlyHitsFarBeyondTheGPUShowATier(t *testing.T) {
+func TestOnlyHitsFarBeyondTheGPUSizeShowOffloading(t *testing.T) {
 	const gpu = 100_000
 	e := newOneEngine(t, gpuOnly(gpu))
 	e.returnFrom(130_000, hits)
@@ -169,7 +171,7 @@ func TestPeersSizeStaysWithinThePool(t *testing.T) {
 	}
 }
 
-func TestFurtherTierMakesTheToldSizeALowerBound(t *testing.T) {
+func TestFurtherOffloadingMakesTheReportedSizeALowerBound(t *testing.T) {
 	const cpu = 100_000
 	told := withTier(gpuOnly(20_000), cpu)
 	told.HasFurtherTier = true
@@ -182,7 +184,7 @@ func TestFurtherTierMakesTheToldSizeALowerBound(t *testing.T) {
 	e.wantTokens("misses", 110_000)
 }
 
-func TestCheckpointsTakeTheSameShareOfATier(t *testing.T) {
+func TestCheckpointsTakeTheSameShareOfAnOffloadedCache(t *testing.T) {
 	gpu := checkpointCache(100_000, fleet.Layout{BlockTokens: 500, PoolTokens: 100_000, CheckpointTokens: chatTokens})
 	e := newOneEngine(t, withTier(gpu, 400_000))
 	e.Answer(routertest.NewChat(1, routertest.Text(1, 4*chatTokens-2000)).Next(), 0)
@@ -193,20 +195,21 @@ func TestCheckpointsTakeTheSameShareOfATier(t *testing.T) {
 	}
 }
 
-// vote passes on so many follow-ups that have returned from a depth in tokens.
+// vote reports the given number of follow-ups whose previous turn was depth tokens deep in the
+// cache.
 func (e *oneEngine) vote(times, depth int, isHit bool) {
 	for range times {
 		e.Fleet.Mirrors.LearnSize(e.Members[0], fleet.Return{Depth: 4 * depth / e.Config.BlockSize, Hit: isHit, FollowUp: true})
 	}
 }
 
-// send fills the mirror with so many more tokens.
+// send adds the given number of tokens to the mirror, which is the router's model of the cache.
 func (e *oneEngine) send(tokens int) {
 	e.users++
 	e.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(e.users, 4*tokens)))
 }
 
-func TestToldSizeShrinksOnlyOnceTheEngineCanHaveFilledIt(t *testing.T) {
+func TestReportedSizeShrinksOnlyOnceTheEngineCanHaveFilledIt(t *testing.T) {
 	const told = 400_000
 	e := newOneEngine(t, withTier(gpuOnly(50_000), told))
 	e.send(300_000)
@@ -262,7 +265,7 @@ func TestChatsWithLongAnswersLeaveMoreCheckpoints(t *testing.T) {
 			e.Answer(routertest.Request(cbr.FollowUp, messages...), -1)
 		}
 	}
-	const realVLLM = 60_928 // version 0.36 holds this of such chats
+	const realVLLM = 60_928 // what vLLM 0.36 holds for such chats
 	if got := e.size().Tokens.Value; !routertest.Within(float64(got), realVLLM, 0.1) {
 		t.Errorf("the size is %d, want about %d", got, realVLLM)
 	}

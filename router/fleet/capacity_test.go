@@ -54,7 +54,7 @@ func TestAnswersCorrectTheCacheSize(t *testing.T) {
 		if there := peer.Capacity(peer.Members[0], "m").Tokens; there != got {
 			t.Errorf("%s: the peer has %v, want %v", name, there, got)
 		}
-		peer.SetLearnedCache(state.MaxBackends-1, 1) // of a backend that it lacks
+		peer.SetLearnedCache(state.MaxBackends-1, 1) // for a backend that the peer lacks
 	}
 }
 

@@ -20,9 +20,10 @@ import (
 )
 
 const (
-	// cacheFills is how often a draw's traffic fills the caches.
+	// cacheFills is how many times the traffic of one random scenario fills the caches.
 	cacheFills = 12
-	// truthSamples is how often the caches are counted during the last two fills. Running requests take more or less of them.
+	// truthSamples is how many times the caches' true contents are counted during the last two
+	// fills. The share that running requests take varies over time.
 	truthSamples = 8
 )
 
@@ -33,7 +34,8 @@ type text struct {
 	isReasoning   bool
 }
 
-// nameBlocks returns the hashes of a prompt's whole blocks, and the ends of its texts. length measures a text in the unit of blockSize.
+// nameBlocks returns the hashes of a prompt's full blocks, and the ends of its texts. length
+// measures a text in the unit of blockSize.
 func nameBlocks(prompt []text, blockSize int, length func(text) int) (names []uint64, ends []chain.Mark) {
 	hash, at := uint64(0), 0
 	for _, part := range prompt {
@@ -48,12 +50,14 @@ func nameBlocks(prompt []text, blockSize int, length func(text) int) (names []ui
 
 func tokensOf(t text) int { return t.tokens }
 
-// conversation has what its client sends, and what its last engine has made of that.
+// conversation has the texts that its client sends, and the request that its last engine built from
+// them.
 type conversation struct {
 	key       session.Key
 	sent      []text
 	turnsLeft int
-	// loopStart is where the running tool loop begins in sent. The template drops the reasoning before that.
+	// loopStart is the index in sent at which the running tool loop begins. The chat template drops
+	// the reasoning before it.
 	loopStart int
 	due       time.Duration
 
@@ -62,7 +66,7 @@ type conversation struct {
 	isDecoding bool
 }
 
-// dueFirst is a heap of the conversations that pause.
+// dueFirst is a heap of the paused conversations, ordered by when their next turn is due.
 type dueFirst []*conversation
 
 func (h dueFirst) Len() int           { return len(h) }
@@ -77,15 +81,15 @@ func (h *dueFirst) Pop() (c any) {
 type drawnEngine struct {
 	*engine.Engine
 	backend *fleet.Backend
-	// latest has each conversation's last request here.
+	// latest has each conversation's last request on this engine.
 	latest map[session.Key]engine.Request
-	// hasFilled says that it is known to have evicted a prompt.
+	// hasFilled is set once the engine is known to have evicted a prompt.
 	hasFilled bool
 }
 
-// drawnFleet plays a cacheDraw in virtual time: conversations, a whole router, and simulated engines. Unlike in package sim, the
-// router and the engines see different prompts. The router has the client's bytes, and an engine has the tokens of its chat
-// template.
+// drawnFleet runs a cacheDraw in virtual time, with conversations, a whole router, and simulated
+// engines. Unlike in package sim, the router and the engines see different prompts. The router has
+// the client's bytes, and an engine has the tokens of its chat template.
 type drawnFleet struct {
 	*routertest.Rig
 	draw    *cacheDraw
@@ -94,7 +98,8 @@ type drawnFleet struct {
 	systems []text
 	pausing dueFirst
 	running map[uint64]*conversation
-	// gap is the mean time between new conversations, and fillTime that in which they fill the caches.
+	// gap is the mean time between new conversations. fillTime is how long they take to fill the
+	// caches.
 	gap, fillTime time.Duration
 }
 
@@ -114,7 +119,9 @@ func newDrawnFleet(t *testing.T, d *cacheDraw) *drawnFleet {
 	for range d.systems {
 		f.systems = append(f.systems, f.newText(d.system, 0.3))
 	}
-	const stepTime, mostPrefill = 10 * time.Millisecond, 0.5 // of an engine's time, even if nothing hits: its queue must not grow for good
+	// mostPrefill is the largest fraction of an engine's time that prefill may take even without
+	// cache hits, so that its queue cannot grow forever.
+	const stepTime, mostPrefill = 10 * time.Millisecond, 0.5
 	prefill := (float64(d.system+d.first) + d.turns/2*float64(d.added+d.answer)) * float64(d.layout.Profile.PerPromptToken)
 	f.gap = time.Duration(d.turns * max(float64(d.answer)*float64(stepTime)/d.running, prefill/mostPrefill) / float64(d.engines))
 	perConversation := float64(d.first) + d.turns*float64(d.added+d.answer)
@@ -122,7 +129,7 @@ func newDrawnFleet(t *testing.T, d *cacheDraw) *drawnFleet {
 	return f
 }
 
-// quiet keeps the rig's own seed out of the log. A draw replaces it.
+// quiet keeps the rig's own seed out of the log, since the scenario's seed replaces it.
 type quiet struct{ *testing.T }
 
 func (quiet) Logf(string, ...any) {}
@@ -133,7 +140,8 @@ func (f *drawnFleet) newText(medianTokens int, spread float64) text {
 	return text{id: f.chance.Uint64(), tokens: tokens, bytes: int(float64(tokens) * (3 + 2*f.chance.Float64()))}
 }
 
-// play returns the truth: how many tokens an engine holds in the end, as a mean.
+// play runs the scenario, and returns the mean number of tokens that an engine really holds at the
+// end.
 func (f *drawnFleet) play() (truth float64) {
 	for at := time.Duration(0); at < cacheFills*f.fillTime; at += time.Duration(f.chance.ExpFloat64() * float64(f.gap)) {
 		c := &conversation{key: session.Key(f.chance.Uint64()), due: at, turnsLeft: 1 + int(2*(f.draw.turns-1)*f.chance.Float64()+0.5)}
@@ -219,7 +227,8 @@ func (f *drawnFleet) send(c *conversation) {
 	c.sent = append(append(c.sent, answer...), f.newText(d.added, 0.8))
 }
 
-// withoutReasoning copies a list that has an element for each text of a prompt, but for the reasoning among the first n texts.
+// withoutReasoning copies list, which has one element for each text of prompt. It omits the
+// elements for reasoning among the first n texts.
 func withoutReasoning[T any](list []T, prompt []text, n int) (kept []T) {
 	for i, element := range list {
 		if i >= n || !prompt[i].isReasoning {
@@ -262,7 +271,8 @@ func (f *drawnFleet) handle(e *drawnEngine, event engine.Event) {
 	}
 }
 
-// observe passes an answer's counts on. The test fails if they shrink a told size before the engine has evicted anything.
+// observe reports a response's token counts to the router. The test fails if they shrink a reported
+// cache size before the engine has evicted anything.
 func (f *drawnFleet) observe(e *drawnEngine, c *conversation, cached int) {
 	c.ticket.Observe(int64(c.request.PromptTokens), int64(cached))
 	c.ticket.ObserveOutput(int64(c.request.OutputTokens))
@@ -279,14 +289,16 @@ func (f *drawnFleet) observe(e *drawnEngine, c *conversation, cached int) {
 	}
 }
 
-// cachedBlocks returns how many blocks of a request's prompt a next turn would find, if it sent the whole answer back.
+// cachedBlocks returns how many blocks of a request's prompt a next turn would find, if it sent the
+// whole answer back.
 func (e *drawnEngine) cachedBlocks(r engine.Request) int {
 	all := slices.Concat(r.Blocks, r.OutputBlocks)
 	return min(max(e.Cached(all), e.CachedInTier(all)), len(r.Blocks))
 }
 
-// heldTokens returns how many tokens of prompts an engine holds, for running requests or so that they can hit. With full attention it is
-// no less than the GPU's pool, as for the router.
+// heldTokens returns how many prompt tokens an engine holds, either for running requests or as
+// reusable cache. With full attention, the result is at least the size of the GPU's pool, as the
+// router assumes.
 func (f *drawnFleet) heldTokens(e *drawnEngine) int {
 	held := map[uint64]bool{}
 	for _, r := range e.latest {
@@ -305,7 +317,7 @@ func (f *drawnFleet) heldTokens(e *drawnEngine) int {
 	return len(held) * l.Profile.BlockTokens
 }
 
-// stop gives back what the running requests have booked.
+// stop releases the reservations of the running requests.
 func (f *drawnFleet) stop() {
 	for _, c := range f.running {
 		c.ticket.Close()

@@ -10,7 +10,7 @@ import (
 	"kvca/router/routertest"
 )
 
-func TestCounterEndsAPrefillAheadOfItsTimer(t *testing.T) {
+func TestTokenCounterEndsAPrefillBeforeItsTimer(t *testing.T) {
 	withAndWithoutStream(t, func(t *testing.T, isUnstreamed bool) {
 		g := routertest.NewAuto(t, 1)
 		b, req := g.Members[0], routertest.OfPriority(room.Last, routertest.Text(1, 60_000))
@@ -49,7 +49,7 @@ func TestLateChatHoldsTheBatchBackOnAnEngineWithoutMetrics(t *testing.T) {
 	}
 }
 
-func TestTenantsAndPrioritiesHaveTheirOwnAnswerLengths(t *testing.T) {
+func TestTenantsAndPrioritiesHaveTheirOwnOutputLengths(t *testing.T) {
 	g := routertest.NewAuto(t, 1)
 	of := func(tenant string, priority room.Priority) *query.Request {
 		req := routertest.OfPriority(priority, "a")
@@ -103,7 +103,7 @@ func TestNewPromptAvoidsARankThatComputesOne(t *testing.T) {
 	}
 }
 
-func TestMetricsThatStandStillBesideAnswersAreIgnored(t *testing.T) {
+func TestMetricsThatStayFrozenDespiteResponsesAreIgnored(t *testing.T) {
 	g := routertest.NewAuto(t, 1)
 	b := g.Members[0]
 	g.Decoding(routertest.OfPriority(room.Last, routertest.Text(1, 10_000)))
@@ -127,7 +127,7 @@ func TestUnusuallyLongAnswerIsLateOnlyBriefly(t *testing.T) {
 	g := routertest.NewAuto(t, 1)
 	req := routertest.OfPriority(room.Last, "a")
 	req.Unstreamed = true
-	defer g.MustRoute(req).Close() // it keeps the answers from being known
+	defer g.MustRoute(req).Close() // while it runs, output lengths count as unknown
 	short := g.Decoding(req)
 	short.ObserveOutput(2)
 	short.Close()
@@ -146,7 +146,7 @@ func withAndWithoutStream(t *testing.T, test func(t *testing.T, isUnstreamed boo
 	t.Run("unstreamed", func(t *testing.T) { test(t, true) })
 }
 
-func TestOvertakenStreamIsNotLateAndTeachesNoSpeed(t *testing.T) {
+func TestOvertakenStreamIsNotLateAndGivesNoSpeedSample(t *testing.T) {
 	for _, isOvertaken := range []bool{false, true} {
 		g := routertest.NewAuto(t, 1)
 		silent := g.MustRoute(routertest.OfPriority(room.First, routertest.Text(1, 20_000)))
@@ -167,7 +167,7 @@ func TestOvertakenStreamIsNotLateAndTeachesNoSpeed(t *testing.T) {
 	}
 }
 
-func TestStreamsThatWroteUnseenTeachNoSpeedAndAreNotLate(t *testing.T) {
+func TestStreamsWithHiddenTokensGiveNoSpeedSampleAndAreNotLate(t *testing.T) {
 	for tokens, wroteUnseen := range map[int64]bool{100: false, 500: true} {
 		g := routertest.NewAuto(t, 1)
 		first := g.MustRoute(routertest.OfPriority(room.Equal, routertest.Text(1, 20_000)))

@@ -11,8 +11,8 @@ import (
 	"kvca/state/blockmap"
 )
 
-// loneClient asks an idle fleet one question at a time, so that no load spreads its conversations. Each engine keeps the latest
-// conversations, up to a number of tokens.
+// loneClient sends one request at a time to an idle fleet, so that load never spreads its
+// conversations. Each engine keeps the latest conversations, up to a number of tokens.
 type loneClient struct {
 	*routertest.Rig
 	gap         time.Duration
@@ -26,8 +26,9 @@ type cachedChat struct {
 	tokens int64
 }
 
-// drawLoneClient draws 2 to 6 engines that tell toldTokens, a gap of 1 ms to 10 s, and first prompts of 1,000 to 8,000 tokens. Those take
-// fill times what the engines have told.
+// drawLoneClient draws 2 to 6 engines that report a cache of toldTokens, a gap of 1 ms to 10 s, and
+// first prompts of 1,000 to 8,000 tokens. Together the prompts take fill times the reported
+// capacity.
 func drawLoneClient(t *testing.T, seed uint64, toldTokens int, fill float64) *loneClient {
 	chance := rand.New(rand.NewPCG(seed, 1))
 	between := func(low, high float64) float64 { return low * math.Pow(high/low, chance.Float64()) }
@@ -42,7 +43,8 @@ func drawLoneClient(t *testing.T, seed uint64, toldTokens int, fill float64) *lo
 	return c
 }
 
-// playRound takes a turn of each chat in a random order, and returns the share that their engines had cached.
+// playRound sends one turn of each chat in random order, and returns the fraction of turns that hit
+// the cache.
 func (c *loneClient) playRound() (found float64) {
 	for _, i := range c.Random.Perm(len(c.chats)) {
 		c.Clock += c.gap
@@ -59,7 +61,8 @@ func (c *loneClient) playRound() (found float64) {
 	return found
 }
 
-// store returns the tokens that the engine had of the chat.
+// store adds a turn to the engine's cache, and returns how many of the chat's tokens were cached
+// before.
 func (c *loneClient) store(b *fleet.Backend, turn cachedChat) (cached int64) {
 	kept, room := []cachedChat{turn}, c.cacheTokens-turn.tokens
 	for _, old := range c.caches[b] {
@@ -83,7 +86,7 @@ func TestLoneClientsDocumentsSpreadOverIdleEngines(t *testing.T) {
 	}
 }
 
-func TestTierThatNoEngineReportsIsSoonUsedOnAll(t *testing.T) {
+func TestUnreportedOffloadedCacheIsSoonUsedOnAllEngines(t *testing.T) {
 	for seed := range uint64(24) {
 		c := drawLoneClient(t, seed, 30_000, 4)
 		c.cacheTokens = math.MaxInt64

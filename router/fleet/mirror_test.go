@@ -29,7 +29,7 @@ func TestCoarseHitsShowTheBlockSize(t *testing.T) {
 	}
 }
 
-func TestTheMirrorFollowsTheCacheAndTheRatio(t *testing.T) {
+func TestMirrorFollowsTheCacheSizeAndBytesPerToken(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	g.SetCache(g.Members[0], 1280, 16) // 1280 * 0.95 * 4 / 512 = 9 blocks
 	for i := range 20 {
@@ -47,7 +47,7 @@ func TestTheMirrorFollowsTheCacheAndTheRatio(t *testing.T) {
 	}
 }
 
-// Nobody tells how large the cache is; what the engine reports of prompts does.
+// The engine does not report its cache size, so the router learns it from the cached token counts.
 func TestTheMirrorLearnsTheSizeOfACache(t *testing.T) {
 	longtest.SkipIfRaced(t)
 	const cacheBlocks = 400
@@ -72,9 +72,9 @@ func TestTheMirrorLearnsTheSizeOfACache(t *testing.T) {
 	}
 }
 
-// Texts of many bytes a token and of few are no evidence against each other, and a
-// mirror that an engine's lies have made small grows again.
-func TestALearnedMirrorSurvivesMixedTextsAndLies(t *testing.T) {
+// Prompts with different bytes per token must not distort the learned size. A mirror that false
+// counts from an engine have shrunk must grow again.
+func TestLearnedMirrorSurvivesMixedTextsAndFalseCounts(t *testing.T) {
 	longtest.SkipIfShort(t)
 	longtest.SkipIfRaced(t)
 	g := routertest.New(t, 1, nil)
@@ -111,7 +111,7 @@ func TestALearnedMirrorSurvivesMixedTextsAndLies(t *testing.T) {
 	}
 }
 
-// lru is an engine's cache in whole prompts, the least recently used out first.
+// lru models an engine's cache of whole prompts, and evicts the least recently used one first.
 type lru struct {
 	blocks int
 	order  [][]uint64
@@ -119,7 +119,7 @@ type lru struct {
 
 func newLRU(blocks int) *lru { return &lru{blocks: blocks} }
 
-// touch is how many blocks of a prompt were there; then they are.
+// touch returns how many blocks of a prompt were cached, and then caches the prompt.
 func (c *lru) touch(prompt []uint64) (hits int) {
 	i := slices.IndexFunc(c.order, func(p []uint64) bool { return p[0] == prompt[0] })
 	if i >= 0 {
@@ -133,7 +133,7 @@ func (c *lru) touch(prompt []uint64) (hits int) {
 	return hits
 }
 
-func TestOneFlushIsNoSignOfASmallCache(t *testing.T) {
+func TestOneFlushDoesNotIndicateASmallCache(t *testing.T) {
 	const learned, rounds = 10_000_000, 6
 	for name, c := range map[string]struct {
 		misses  func(round int) bool
@@ -168,7 +168,7 @@ func TestOneFlushIsNoSignOfASmallCache(t *testing.T) {
 	}
 }
 
-// checkpointCache is a cache of checkpoints as an engine tells it.
+// checkpointCache returns the capacity that an engine with state checkpoints reports.
 func checkpointCache(tokens int, layout fleet.Layout) fleet.Capacity {
 	layout.Checkpoints = true
 	return fleet.Capacity{Kind: fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheCheckpoints, From: fleet.FromEngine}, Tokens: fleet.Count(tokens, fleet.FromEngine), GPUTokens: tokens, Layout: layout}

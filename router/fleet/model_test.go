@@ -14,7 +14,7 @@ import (
 	"kvca/state/cbr"
 )
 
-func TestHoldingPaysOnlyForPausesThatAreShortAgainstTheRefill(t *testing.T) {
+func TestQueueingPaysOnlyIfPausesAreShortComparedToARefill(t *testing.T) {
 	for pause, want := range map[time.Duration]bool{100 * time.Millisecond: true, 5 * time.Second: false} {
 		g := routertest.New(t, 1, nil)
 		g.SetCache(g.Members[0], 20_000, 0) // two seconds of prefill
@@ -22,7 +22,7 @@ func TestHoldingPaysOnlyForPausesThatAreShortAgainstTheRefill(t *testing.T) {
 			ticket := g.MustRoute(routertest.Request(cbr.FollowUp, routertest.Text(1, 20_000+100*turn)))
 			g.Clock += time.Second
 			ticket.Begin()
-			g.Clock += time.Minute // the answer is no pause
+			g.Clock += time.Minute // the response time does not count as a pause
 			ticket.Close()
 			g.Clock += pause
 		}
@@ -32,7 +32,7 @@ func TestHoldingPaysOnlyForPausesThatAreShortAgainstTheRefill(t *testing.T) {
 	}
 }
 
-func TestWaitInTheGatewayIsNoPause(t *testing.T) {
+func TestWaitInTheGatewayIsNotAPause(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	g.SetCache(g.Members[0], 20_000, 0)
 	for turn := range 2 * fleet.MinRepeats {
@@ -46,7 +46,7 @@ func TestWaitInTheGatewayIsNoPause(t *testing.T) {
 	}
 }
 
-// amongNodes is the loads of a cluster of that size.
+// amongNodes is a load table for a cluster with the given number of nodes.
 type amongNodes struct {
 	tables.Loads
 	nodes int
@@ -54,7 +54,7 @@ type amongNodes struct {
 
 func (a amongNodes) NodeCount() int { return a.nodes }
 
-func TestHoldingPaysThoughMostTurnsGoThroughOtherNodes(t *testing.T) {
+func TestQueueingPaysThoughMostTurnsGoThroughOtherNodes(t *testing.T) {
 	for pause, want := range map[time.Duration]bool{100 * time.Millisecond: true, 5 * time.Second: false} {
 		g := routertest.NewOnLoads(t, 1, nil, func(l tables.Loads) tables.Loads { return amongNodes{l, 3} })
 		g.SetCache(g.Members[0], 20_000, 0)
@@ -63,7 +63,7 @@ func TestHoldingPaysThoughMostTurnsGoThroughOtherNodes(t *testing.T) {
 			g.Clock += time.Second
 			ticket.Begin()
 			ticket.Close()
-			g.Clock += pause + time.Duration(turn%3)*10*time.Second // for turns elsewhere
+			g.Clock += pause + time.Duration(turn%3)*10*time.Second // time for turns at other nodes
 		}
 		if got := g.Overload("m"); got.HoldingPays != want {
 			t.Errorf("pauses of %v: got %+v", pause, got)
@@ -71,7 +71,7 @@ func TestHoldingPaysThoughMostTurnsGoThroughOtherNodes(t *testing.T) {
 	}
 }
 
-func TestFewPausesOnManyNodesDoNotSpeakAgainstHolding(t *testing.T) {
+func TestFewLongPausesOnManyNodesDoNotDisableQueueing(t *testing.T) {
 	for _, nodes := range []int{2, 8, 64} {
 		g := routertest.NewOnLoads(t, 1, nil, func(l tables.Loads) tables.Loads { return amongNodes{l, nodes} })
 		g.SetCache(g.Members[0], 20_000, 0)
@@ -91,7 +91,7 @@ func TestFewPausesOnManyNodesDoNotSpeakAgainstHolding(t *testing.T) {
 	}
 }
 
-func TestWaitInAnOverfullEngineWithoutMetricsIsNoPrefill(t *testing.T) {
+func TestWaitInAnOverfullEngineWithoutMetricsIsNotPrefill(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	b := g.Members[0]
 	g.SetCache(b, 20_000, 0)
@@ -121,9 +121,9 @@ func TestOverloadNeedsRecentPromptsThatABusyFleetComputesAgain(t *testing.T) {
 		cacheTokens int
 		pause       time.Duration // after a round
 		busy        bool
-		queued      bool // turns come from the gateway's queue, and run beside an answer
-		changes     bool // each turn has another first line
-		questions   int  // single ones, for each turn
+		queued      bool // turns come from the gateway's queue, and overlap another response
+		changes     bool // each turn has a different first line
+		questions   int  // single-turn requests per turn
 	}
 	for _, c := range []struct {
 		name string

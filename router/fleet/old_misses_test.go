@@ -17,7 +17,7 @@ func TestFirstMissesOfOldPromptsShowAnUnnoticedRestart(t *testing.T) {
 	for name, c := range map[string]struct {
 		pause     time.Duration
 		answers   []answer
-		wantKnown string // for each prompt
+		wantKnown string // one character for each prompt
 	}{
 		"three misses":               {time.Hour, []answer{{2, 0}, {6, 0}, {4, 0}}, "..x.x.xxxx"},
 		"and a hit of a later one":   {time.Hour, []answer{{2, 0}, {6, 0}, {8, tokens}, {4, 0}}, "..x.x.xxxx"},

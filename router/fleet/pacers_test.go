@@ -2,7 +2,7 @@ package fleet
 
 import "testing"
 
-func TestLockstepHasOnePacerUntilItsLastBackendIsRemoved(t *testing.T) {
+func TestLockstepGroupHasOnePacerUntilItsLastBackendIsRemoved(t *testing.T) {
 	var all pacers
 	var accounts [3]Account
 	for key := range accounts {

@@ -35,7 +35,7 @@ func TestAutoCountsASharedPrefixOnceUntilItsLastRequestEnds(t *testing.T) {
 		ticket.Close()
 	}
 	left := g.Ledger.Occupancy(0)
-	left.Work.ByPriority[pace.Level(room.Last)].Prefill = 0 // a total
+	left.Work.ByPriority[pace.Level(room.Last)].Prefill = 0 // a cumulative counter, which never returns to 0
 	if left != (ledger.Occupancy{}) {
 		t.Errorf("%+v is left", left)
 	}
@@ -56,7 +56,7 @@ func TestAutoEndsASilentPrefillByItsTime(t *testing.T) {
 	})
 }
 
-func TestEqualRequestsGetEqualPrefillWhileTheSpeedIsLearned(t *testing.T) {
+func TestEqualRequestsGetEqualPrefillEstimatesWhileTheSpeedIsLearned(t *testing.T) {
 	g := routertest.NewAuto(t, 1)
 	g.Serve(routertest.NeedingSlot("a"))
 	before := g.Estimate(routertest.NeedingSlot(routertest.Text(1, 40_000)), g.Members).Prefill
@@ -117,10 +117,12 @@ func TestSilentPeersRequestsKeepTheirSlotsWhereMetricsShowThem(t *testing.T) {
 	}
 }
 
-// A scrape that began before the lease ended, or at a node where it ends later, takes the silent peer's requests for booked ones.
+// A scrape may have begun before the silent peer's lease ended, or at a node where the lease ends
+// later. Such a scrape counts the peer's requests as reserved.
 func TestSilentPeersRequestsKeepTheirSlotsUntilAScrapeShowsTheirEnd(t *testing.T) {
 	type step struct {
-		// booked is a peer's load at the scrape. running and bypass are the scrape's, and free is the slots of 8 after it.
+		// booked is a peer's load at the time of the scrape. running and bypass come from the
+		// scrape. free is how many of the 8 slots are free afterwards.
 		booked, running, bypass int64
 		free                    int
 	}
@@ -185,7 +187,8 @@ func TestSilentPeersRequestsKeepAllTheirSlotsUnderAuto(t *testing.T) {
 	}
 }
 
-// afterQuestions makes each document a shared prefix, behind one system prompt of 10 kB, and returns their questions.
+// afterQuestions makes each document a shared prefix after one system prompt of 10 kB. It returns a
+// function that builds questions about the documents.
 func afterQuestions(g *routertest.Rig, documents int) (question func(document, number int) *query.Request) {
 	question = func(document, number int) *query.Request {
 		return routertest.OfPriority(room.Last, routertest.Text(0, 10_000)+routertest.Text(document+1, 20_000)+routertest.Text(100*document+number+100, 1000))
@@ -198,7 +201,7 @@ func afterQuestions(g *routertest.Rig, documents int) (question func(document, n
 	return question
 }
 
-// copyMemoryToPeer makes a peer report what this node has on the first backend.
+// copyMemoryToPeer makes a peer report the same memory usage on the first backend as this node.
 func copyMemoryToPeer(g *routertest.Rig, peer ledger.Holder) {
 	g.Ledger.Changes(nil)
 	g.Ledger.SetPeerMemory(peer, 0, g.Ledger.SentMemory(0))
@@ -280,7 +283,7 @@ func TestSlotsAreLearnedFromASteadyQueue(t *testing.T) {
 	}
 }
 
-func TestQueueBeforeAFullCacheTellsNoSlots(t *testing.T) {
+func TestSlotsAreNotLearnedFromAQueueForAFullCache(t *testing.T) {
 	for _, c := range []struct {
 		usage   float64
 		running int64
@@ -340,7 +343,7 @@ func TestSlotsAreLearnedOnceUnderEachLimit(t *testing.T) {
 	}
 }
 
-func TestQueueBehindALongPromptTeachesNoSlots(t *testing.T) {
+func TestSlotsAreNotLearnedFromAQueueBehindALongPrompt(t *testing.T) {
 	for bytes, want := range map[int]int{4000: 16, 120_000: 0} {
 		g := routertest.New(t, 1, nil)
 		g.DescribeAll(fleet.Capacity{Tokens: fleet.Count(100_000, fleet.FromEngine), GPUTokens: 100_000})
@@ -368,7 +371,7 @@ func TestKeptShareFollowsRepeatedPrompts(t *testing.T) {
 	}
 }
 
-func TestFrozenMetricsTeachNoSlots(t *testing.T) {
+func TestSlotsAreNotLearnedFromFrozenMetrics(t *testing.T) {
 	for work, wantFrozen := range map[float64]bool{0: false, 5000: true} {
 		b := fleet.NewBackend("a", 0)
 		for range 10 {
@@ -381,7 +384,7 @@ func TestFrozenMetricsTeachNoSlots(t *testing.T) {
 	}
 }
 
-func TestQueueOfSeveralModelsTellsNoSlots(t *testing.T) {
+func TestSlotsAreNotLearnedFromAQueueOfSeveralModels(t *testing.T) {
 	for perModel, want := range map[bool]int{false: 6, true: 0} {
 		b := fleet.NewBackend("a", 0)
 		b.Describe(fleet.Capacity{SlotsPerModel: perModel})
@@ -394,14 +397,15 @@ func TestQueueOfSeveralModelsTellsNoSlots(t *testing.T) {
 	}
 }
 
-// newHybrid has a backend with 400 kB of memory, whose blocks have 4 kB and whose states take 12 kB.
+// newHybrid has a backend with 400 kB of memory, whose blocks have 4 kB and whose states take 12
+// kB.
 func newHybrid(t *testing.T) *routertest.Rig {
 	g := routertest.NewAuto(t, 1)
 	g.Members[0].Describe(fleet.Capacity{GPUTokens: 100_000, Layout: fleet.Layout{BlockTokens: 1000, Checkpoints: true, CheckpointTokens: 3000}})
 	return g
 }
 
-func TestShortPromptOnAHybridTakesABlockAndAStateThatNoneShares(t *testing.T) {
+func TestShortPromptOnAHybridTakesItsOwnBlockAndState(t *testing.T) {
 	g := newHybrid(t)
 	request := func(i int) *query.Request {
 		return routertest.OfPriority(room.Equal, routertest.Text(0, 2000)+routertest.Text(i+1, 400))

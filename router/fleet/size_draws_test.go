@@ -14,7 +14,7 @@ import (
 
 var firstSizeDraw = flag.Uint64("first-draw", 1001, "the first seed of TestStudyLearnedSizesAreNearTheTruth; the rule was made on those below 1000")
 
-// sizeTolerance is by how much of the truth a learned size may differ.
+// sizeTolerance is the relative error that a learned cache size may have.
 const sizeTolerance = 0.25
 
 func TestStudyLearnedSizesAreNearTheTruth(t *testing.T) {
@@ -46,7 +46,8 @@ func TestStudyLearnedSizesOfTheFirstTwelveDraws(t *testing.T) {
 	}
 }
 
-// playSizeDraw reports whether the mean learned size of a draw's engines is near the truth. It fails the test for what must never happen.
+// playSizeDraw reports whether the mean learned cache size of a scenario's engines is near the true
+// size. It fails the test if an invariant is violated.
 func playSizeDraw(t *testing.T, d *cacheDraw) (isNear bool) {
 	f := newDrawnFleet(t, d)
 	truth, learned := f.play(), 0.0
@@ -65,7 +66,7 @@ func playSizeDraw(t *testing.T, d *cacheDraw) (isNear bool) {
 	return isNear
 }
 
-// whatIsTold is what the engines' metrics say of their caches.
+// whatIsTold is what the engines' metrics report about their caches.
 type whatIsTold string
 
 const (
@@ -76,25 +77,27 @@ const (
 	tellsNothing      whatIsTold = "nothing is told"
 )
 
-// cacheDraw is a fleet and its traffic. Lengths are median tokens.
+// cacheDraw is a random scenario: a fleet and its traffic. Lengths are medians in tokens.
 type cacheDraw struct {
 	seed      uint64
 	engines   int
 	attention engine.Attention
 	isSGLang  bool
 	layout    engine.Layout
-	tier      float64 // as a multiple of the GPU's pool, 0 for none
+	tier      float64 // offloaded cache as a multiple of the GPU's pool; 0 for none
 	tells     whatIsTold
 
 	systems, system, first, added, answer int
 	turns                                 float64
-	// running is how many requests an engine runs on average, and pause the time between turns over that in which a cache is filled.
+	// running is how many requests an engine runs on average. pause is the time between turns,
+	// divided by the time that it takes to fill a cache.
 	running, pause float64
-	// reasoning is the share of an answer that the next prompt lacks. inToolLoops says that the chat template drops it only once the user
-	// speaks again, as Qwen3's does.
+	// reasoning is the fraction of a response that the next prompt omits. With inToolLoops, the
+	// chat template drops it only at the next user message, as Qwen3's does.
 	reasoning   float64
 	inToolLoops bool
-	// forcedTools is the share of follow-ups that name a tool. SGLang then leaves the others out.
+	// forcedTools is the fraction of follow-ups that force one tool. SGLang then omits the other
+	// tools.
 	forcedTools float64
 }
 

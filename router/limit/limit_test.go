@@ -35,7 +35,7 @@ func TestSlotsOfABackend(t *testing.T) {
 		b.Describe(fleet.Capacity{Slots: c.told})
 		b.SetSpeed(c.speed)
 		for range 5 {
-			b.ApplyScrape(routertest.QueueScrape(3, 1)) // a learned number limits nothing
+			b.ApplyScrape(routertest.QueueScrape(3, 1)) // a learned slot count is not a limit
 		}
 		if slots, _ := g.Slots(g.Members, 8); slots != c.want {
 			t.Errorf("%s: %d slots, want %d", name, slots, c.want)
@@ -79,7 +79,8 @@ func TestRequestWaitsForItsCacheWhileThatIsSooner(t *testing.T) {
 	}
 }
 
-// gatherOnLast makes all backends seem full of a batch, and the last one the chats'.
+// gatherOnLast makes all backends look full of batch work, and the last one the backend on which
+// chats are gathered.
 func gatherOnLast(g *routertest.Rig) {
 	for i, b := range g.Members {
 		var s pace.State
@@ -89,7 +90,8 @@ func gatherOnLast(g *routertest.Rig) {
 	}
 }
 
-// silenceLast gives the last backend two streams that have got nothing for seconds. It returns a batch's request there.
+// silenceLast gives the last backend two streams that have had no token for seconds. It returns the
+// ticket of a batch request on that backend.
 func silenceLast(g *routertest.Rig) *ticket.Ticket {
 	job := routertest.OfPriority(room.Last, "job")
 	job.Pin = g.Members[2]
@@ -131,7 +133,7 @@ func TestExplainShowsWhereAStreamGathers(t *testing.T) {
 		}, []string{"a", "c"}},
 		"not on an engine that hangs": {func(g *routertest.Rig, _ *query.Request) {
 			g.Members[2].ApplyScrape(fleet.Scrape{Work: 1})
-			silenceLast(g).NoteTokens(0) // a comment of the engine
+			silenceLast(g).NoteTokens(0) // an SSE comment from the engine
 			g.Members[2].ApplyScrape(fleet.Scrape{Work: 1})
 		}, []string{"a", "c"}},
 		"beside silent streams, if a batch's stream flows": {func(g *routertest.Rig, _ *query.Request) {

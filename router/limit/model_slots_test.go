@@ -12,7 +12,7 @@ import (
 	"kvca/state/ring"
 )
 
-// slotsPerModel describes an Ollama.
+// slotsPerModel returns the capacity of an Ollama, which has separate slots for each model.
 func slotsPerModel(slots int, loaded ...string) fleet.Capacity {
 	c := routertest.SlotCache(slots)
 	c.Slots.From = fleet.FromConfig
@@ -27,7 +27,7 @@ func ofOtherModel() *query.Request {
 	return req
 }
 
-func TestPeersRequestTakesASlotOfEachModelUnlessItsModelIsTold(t *testing.T) {
+func TestPeersRequestTakesASlotOfEachModelUnlessItsModelIsKnown(t *testing.T) {
 	for _, most := range []int{fleet.AutoMaxActive, 4} {
 		for told, wantFull := range map[string]bool{"": true, "m": true, "other": false} {
 			g := routertest.New(t, 1, nil)

@@ -12,8 +12,9 @@ import (
 	"kvca/state/kvindex"
 )
 
-// indexed gives the rig's backends sources: what each holds of the prompt's tokens is
-// in held, by tier; a nil map leaves it unheard. checkpoints are blocks, counted from 1.
+// indexed builds a KV index for the rig's backends. held has the number of the prompt's blocks that
+// each backend holds in each tier, and a nil map means that the backend publishes no events.
+// checkpoints are block numbers, counted from 1.
 func indexed(g *routertest.Rig, p *kvindex.Prompt, held []map[kvindex.Tier]int, checkpoints ...uint64) *query.IndexAnswer {
 	g.Helper()
 	x, err := kvindex.New(kvindex.Config{Key: chain.Key{K0: 1, K1: 2}, MaxBytes: 1 << 20})
@@ -62,12 +63,12 @@ func promptOf(tokens int) *kvindex.Prompt {
 	return p
 }
 
-func TestTheIndexOutweighsBelief(t *testing.T) {
+func TestIndexOverridesTheBlockMap(t *testing.T) {
 	for _, policy := range []string{"cost", "weighted", "two-phase"} {
 		g := routertest.New(t, 3, func(c *router.Config) { c.Policy = policy })
 		req := routertest.Request(cbr.FollowUp, routertest.Text(1, 8192))
 		req.Pin = g.Members[0]
-		g.Serve(req) // now a is believed to hold it
+		g.Serve(req) // the block map now has the prompt on a
 		req.Pin = nil
 		if at := g.Serve(req); at != "a" {
 			t.Fatalf("%s without the index: %s, want a, which is believed to hold it", policy, at)
@@ -85,7 +86,7 @@ func TestTheIndexOutweighsBelief(t *testing.T) {
 	}
 }
 
-func TestBlocksWithoutCheckpointDrawRequestButPredictNoHit(t *testing.T) {
+func TestBlocksWithoutACheckpointAttractARequestButPredictNoHit(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	g.Members[1].SetBypass(1)
 	req := routertest.Request(cbr.Bootstrap, routertest.Text(1, 8192))
@@ -97,7 +98,7 @@ func TestBlocksWithoutCheckpointDrawRequestButPredictNoHit(t *testing.T) {
 	}
 }
 
-func TestPromptWithoutAnyCheckpointIsNoHit(t *testing.T) {
+func TestPromptWithoutAnyCheckpointIsNotAHit(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	req := routertest.Request(cbr.Bootstrap, routertest.Text(1, 8192))
 	req.Index = indexed(g, promptOf(2048), []map[kvindex.Tier]int{{kvindex.GPU: 100}}, 1)
@@ -105,14 +106,15 @@ func TestPromptWithoutAnyCheckpointIsNoHit(t *testing.T) {
 		t.Errorf("with a checkpoint: %+v", d)
 	}
 	beginning := promptOf(2048)
-	beginning.Tokens = beginning.Tokens[:800] // the engine holds the longer prompt, with a checkpoint at its end
+	// The engine holds the longer prompt, with a checkpoint at its end.
+	beginning.Tokens = beginning.Tokens[:800]
 	req.Index = indexed(g, beginning, []map[kvindex.Tier]int{{kvindex.GPU: 100}}, 100)
 	if d := g.Decoding(req).Decision; d.Reason != plan.ReasonMiss || d.MatchedBlocks != 0 {
 		t.Errorf("without one: %+v", d)
 	}
 }
 
-func TestABackendThatTheIndexDoesNotCoverIsBelievedIn(t *testing.T) {
+func TestBackendThatTheIndexDoesNotCoverUsesTheBlockMap(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	req := routertest.Request(cbr.FollowUp, routertest.Text(1, 8192))
 	req.Pin = g.Members[1]
@@ -128,7 +130,7 @@ func TestABackendThatTheIndexDoesNotCoverIsBelievedIn(t *testing.T) {
 	}
 }
 
-func TestAFallbackIsSaidAndDecidedByTheMap(t *testing.T) {
+func TestFallbackIsReportedAndDecidedByTheBlockMap(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	req := routertest.Request(cbr.FollowUp, routertest.Text(1, 8192))
 	g.Members[0].SetPrecise(true)
@@ -158,9 +160,9 @@ func TestSlowerTiersCountForLess(t *testing.T) {
 	}
 }
 
-// Of an earlier turn's tokens it is known who holds them; the rest of the prompt is
-// measured by the model's ratio.
-func TestABeginningIsBetterThanNothing(t *testing.T) {
+// The index knows which backends hold an earlier turn's tokens. The length of the rest of the
+// prompt is estimated from the model's bytes per token.
+func TestIndexIsUsedForAPartlyTokenizedPrompt(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	req := routertest.Request(cbr.FollowUp, routertest.Text(1, 8192))
 	req.Index = indexed(g, promptOf(1024), []map[kvindex.Tier]int{{}, {kvindex.GPU: 63}})
@@ -175,7 +177,7 @@ func TestABeginningIsBetterThanNothing(t *testing.T) {
 	}
 }
 
-func TestWhatIsOnItsWayCountsBeforeTheEngineTells(t *testing.T) {
+func TestPromptInFlightCountsBeforeTheEngineReportsIt(t *testing.T) {
 	g := routertest.New(t, 4, nil)
 	index := indexed(g, promptOf(4096), []map[kvindex.Tier]int{{}, {}, {}, {}})
 	first := routertest.Request(cbr.Bootstrap, routertest.Text(1, 16384))
@@ -189,7 +191,7 @@ func TestWhatIsOnItsWayCountsBeforeTheEngineTells(t *testing.T) {
 	}
 }
 
-func TestExplainSaysWhereItKnowsFrom(t *testing.T) {
+func TestExplainReportsTheSourceOfItsMatch(t *testing.T) {
 	g := routertest.New(t, 3, nil)
 	req := routertest.Request(cbr.FollowUp, routertest.Text(1, 8192))
 	req.Index = indexed(g, promptOf(2048), []map[kvindex.Tier]int{{kvindex.GPU: 9}, nil})
@@ -207,8 +209,8 @@ func TestExplainSaysWhereItKnowsFrom(t *testing.T) {
 	}
 }
 
-// The weighted score is the sum that its documentation gives.
-func TestWeightedScoreIsItsSum(t *testing.T) {
+// The weighted score must equal the sum in its documentation.
+func TestWeightedScoreMatchesItsFormula(t *testing.T) {
 	g := routertest.New(t, 2, func(c *router.Config) { c.Policy = "weighted" })
 	g.Members[0].SetUsage(0.5, 1)
 	req := routertest.Request(cbr.FollowUp, routertest.Text(1, 8192))
@@ -217,15 +219,15 @@ func TestWeightedScoreIsItsSum(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Idle: half the prompt at weight 0.5, all on the GPU at 0.3, half of the cache
-	// free at 0.2; the other is idle and has all free.
+	// Both backends are idle. The first has half of the prompt (weight 0.5), all of that on the GPU
+	// (0.3), and half of its cache free (0.2). The second only has its whole cache free.
 	if a, b := -d.Candidates[0].Cost, -d.Candidates[1].Cost; a < 0.6499 || a > 0.6501 || b < 0.1999 || b > 0.2001 {
 		t.Errorf("scores %v and %v, want 0.65 and 0.2", a, b)
 	}
 }
 
-// Many at once part although each sees the same caches.
-func TestWeightedRequestsAtOncePart(t *testing.T) {
+// Concurrent requests spread out, although each sees the same caches.
+func TestConcurrentWeightedRequestsSpread(t *testing.T) {
 	g := routertest.New(t, 4, func(c *router.Config) { c.Policy = "weighted" })
 	at := make(map[string]int)
 	for i := range 40 {

@@ -83,7 +83,7 @@ func TestSecondTeamSpreadsOverTheSameFleet(t *testing.T) {
 	}
 }
 
-func TestBusyBackendWithoutSessionsDrawsNoAgent(t *testing.T) {
+func TestBusyBackendWithoutSessionsAttractsNoAgent(t *testing.T) {
 	g, system := routertest.New(t, 2, nil), routertest.Text(0, 30_000)
 	home := g.Serve(routertest.AgentRequest(1, cbr.Bootstrap, system, routertest.Text(1, 200)))
 	g.Members['b'-home[0]].SetBypass(3)
@@ -104,7 +104,7 @@ func TestSingleQuestionsShareTheirDocumentsBackend(t *testing.T) {
 	}
 }
 
-func TestNewSessionGoesWhereLeastLives(t *testing.T) {
+func TestNewSessionGoesToTheBackendWithTheLeastSessionBytes(t *testing.T) {
 	g, smallest := routertest.New(t, 8, nil), ""
 	for i := 1; i <= 8; i++ {
 		smallest = g.Serve(routertest.AgentRequest(i, cbr.Bootstrap, routertest.Text(i, 100_000-10_000*i)))
@@ -190,7 +190,7 @@ func TestConversationsThatOverwriteEachOtherGetAServerEach(t *testing.T) {
 	}
 }
 
-func TestOverwrittenConversationStaysWhenItsNameChanges(t *testing.T) {
+func TestOverwrittenConversationStaysWhenItsKeyChanges(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	g.DescribeAll(routertest.SlotCache(1))
 	var chats []*routertest.Chat
@@ -201,7 +201,7 @@ func TestOverwrittenConversationStaysWhenItsNameChanges(t *testing.T) {
 	for turn := range 4 {
 		for _, c := range chats {
 			req := c.Next()
-			if turn == 3 { // as when an unnamed conversation has become long enough for a name of its own
+			if turn == 3 { // as when a conversation without an ID gets long enough for its own key
 				req.Conversation++
 			}
 			b := g.Answer(req, -1)
@@ -225,7 +225,7 @@ func TestQuestionsAboutOneDocumentStayInItsSlot(t *testing.T) {
 	}
 }
 
-func TestAnswersTellWhetherOverwrittenPromptsSurvive(t *testing.T) {
+func TestResponsesShowWhetherOverwrittenPromptsSurvive(t *testing.T) {
 	for _, saved := range []bool{false, true} {
 		g := routertest.New(t, 2, nil)
 		g.DescribeAll(routertest.SlotCache(1))
@@ -246,7 +246,7 @@ func TestAnswersTellWhetherOverwrittenPromptsSurvive(t *testing.T) {
 	}
 }
 
-func TestPrefixInABusySlotIsNoHit(t *testing.T) {
+func TestPrefixInABusySlotIsNotAHit(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	g.DescribeAll(routertest.SlotCache(4))
 	ask := func(n int) *query.Request {
@@ -328,7 +328,7 @@ func TestModelIsLoadedOnlyWhenThatPaysOff(t *testing.T) {
 	}
 }
 
-func TestOverwrittenPrefixIsNoHitUnlessTheEngineSavesPrompts(t *testing.T) {
+func TestOverwrittenPrefixIsNotAHitUnlessTheEngineSavesPrompts(t *testing.T) {
 	for _, saves := range []bool{false, true} {
 		g := routertest.New(t, 1, nil)
 		capacity := routertest.SlotCache(2)
@@ -337,7 +337,7 @@ func TestOverwrittenPrefixIsNoHitUnlessTheEngineSavesPrompts(t *testing.T) {
 		ask := func(document, n int) *query.Request {
 			return routertest.Request(cbr.Bootstrap, routertest.Text(document, 20_000), routertest.Text(100+n, 100))
 		}
-		for n, document := range []int{0, 1, 0, 2} { // the last takes the slot of 1
+		for n, document := range []int{0, 1, 0, 2} { // the last request takes the slot of document 1
 			g.Serve(ask(document, n))
 		}
 		for document, want := range []bool{true, saves, true} {
@@ -348,7 +348,7 @@ func TestOverwrittenPrefixIsNoHitUnlessTheEngineSavesPrompts(t *testing.T) {
 	}
 }
 
-func TestPrefixInABusySlotIsNoHitWhateverCameSince(t *testing.T) {
+func TestPrefixInABusySlotIsNotAHitWhateverCameSince(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	g.DescribeAll(routertest.SlotCache(4))
 	g.Start(routertest.Request(cbr.Bootstrap, routertest.Text(0, 20_000), routertest.Text(1, 100)), nil)
@@ -358,7 +358,7 @@ func TestPrefixInABusySlotIsNoHitWhateverCameSince(t *testing.T) {
 	}
 }
 
-func TestRequestOfAnotherNodeIsNotTakenToOccupyEveryPrefix(t *testing.T) {
+func TestRequestOfAnotherNodeIsNotAssumedToOccupyEveryPrefix(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	g.DescribeAll(routertest.SlotCache(8))
 	for document := range 6 {
@@ -408,7 +408,7 @@ func TestOverwrittenSlotHoldsNothingUnderAnyPolicy(t *testing.T) {
 	}
 }
 
-func TestOverwrittenConversationIsNoHitAlthoughOneHasSurvived(t *testing.T) {
+func TestOverwrittenConversationIsNotAHitAlthoughOneHasSurvived(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	g.DescribeAll(routertest.SlotCache(1))
 	g.Fleet.Model("m").Survival[fleet.ByLackOfSlots].Add(estimate.Share, 0.4)

@@ -21,7 +21,8 @@ func newAutoRig(t *testing.T, edit func(*router.Config)) *placeRig {
 	return g
 }
 
-// thrash lets so many agents have some turns without places, with a pause after each round. edit changes each agent, and may be nil.
+// thrash runs count agents for some turns without session admission, with a pause after each round.
+// edit changes each agent, and may be nil.
 func (g *placeRig) thrash(count int, pause time.Duration, edit func(*agent)) {
 	var agents []*agent
 	for range count {
@@ -47,14 +48,14 @@ const (
 	shortPause    = 100 * time.Millisecond
 )
 
-// newTurnsRig has a full cache, and its agents take turns.
+// newTurnsRig returns a rig with a full cache, in which session admission is active.
 func newTurnsRig(t *testing.T) (g *placeRig, residents []*agent) {
 	g = newAutoRig(t, nil)
 	g.thrash(tooManyAgents, shortPause, nil)
 	return g, g.fill()
 }
 
-// hold returns a new agent whose turn waits.
+// hold returns a new agent whose first turn is queued.
 func (g *placeRig) hold() *agent {
 	g.Helper()
 	a := g.agent(agentBytes)
@@ -110,7 +111,7 @@ func TestSingleCallsHideThrashingOnlyIfTheyAreMostOfThePrefill(t *testing.T) {
 	}
 }
 
-// untilDue returns how long a queued request waits if no cache gets room.
+// untilDue returns how long a queued request waits if no cache frees up.
 func (a *agent) untilDue() time.Duration {
 	began := a.g.Clock
 	for !a.request.Place.IsDue() {
@@ -181,7 +182,7 @@ func TestReleasedRequestAvoidsAnEngineWhereItWouldBeLate(t *testing.T) {
 	}
 }
 
-func TestSessionThatLosesItsPlaceEarlyGoesFirst(t *testing.T) {
+func TestSessionThatLosesItsReservationEarlyGoesFirst(t *testing.T) {
 	g, _ := newTurnsRig(t)
 	a := g.hold()
 	g.Clock += 4 * time.Minute
@@ -285,13 +286,14 @@ func TestGainGrowsWithTheWaiters(t *testing.T) {
 		}
 		return g.Turns("m").Gain
 	}
-	// Four prompts a second take four seconds to compute, and as many waiters would evict half of them.
+	// Four prompts a second take four seconds to compute, and admitting four waiters would evict
+	// half of them.
 	if none, some := gainWith(0), gainWith(agentsThatEnter); none != 0 || !routertest.Within(some, 3, 0.1) {
 		t.Errorf("the gain is %v without waiters and %v with them, want 0 and about 3", none, some)
 	}
 }
 
-// withPeers is a table of places whose peers may not follow.
+// withPeers is a table of session reservations whose peers may not follow this node's admission.
 type withPeers struct {
 	session.Places
 	follow bool

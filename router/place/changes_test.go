@@ -9,7 +9,7 @@ import (
 	"kvca/state/session"
 )
 
-func TestSessionKeepsItsPlaceWhenItsPoolIsRenamed(t *testing.T) {
+func TestSessionKeepsItsReservationWhenItsPoolIsRenamed(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	var agents []*agent
 	for range agentsThatEnter {
@@ -30,7 +30,7 @@ func TestSessionKeepsItsPlaceWhenItsPoolIsRenamed(t *testing.T) {
 	}
 }
 
-func TestSessionWaitsForANewPlaceOnOtherBackends(t *testing.T) {
+func TestSessionWaitsForANewReservationOnOtherBackends(t *testing.T) {
 	g := newPlaceRig(t, 2)
 	both := g.Members
 	g.Members = both[:1]
@@ -48,7 +48,7 @@ func TestPoolOfAnyNameKnowsTheSpeedOfPrefill(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	g.pool = "an adapter that no request names"
 	a := g.agent(agentBytes)
-	for range 100 { // cheap prefill, against which the pauses are long
+	for range 100 { // prefill is so cheap that the pauses are long in comparison
 		a.begin()
 		a.ticket.ObservePrefill(50_000, time.Second)
 		a.end()
@@ -59,7 +59,7 @@ func TestPoolOfAnyNameKnowsTheSpeedOfPrefill(t *testing.T) {
 	}
 }
 
-// call sends a first turn with tools that has no second one, and reports whether it was held.
+// call sends a single turn with tools that has no follow-up, and reports whether it was queued.
 func (g *placeRig) call(tenant session.Key, bytes int) (held bool) {
 	a := g.agent(bytes)
 	a.owner.Tenant = tenant
@@ -72,7 +72,7 @@ func (g *placeRig) call(tenant session.Key, bytes int) (held bool) {
 	return false
 }
 
-func TestSingleCallsOfOneTenantLeaveHoldingOnForOthers(t *testing.T) {
+func TestSingleCallsOfOneTenantLeaveAdmissionOnForOthers(t *testing.T) {
 	const caller = 7
 	g := newPlaceRig(t, 1)
 	for range 600 {
@@ -101,7 +101,8 @@ func TestManyCallsThatNeededNoRoomDoNotKeepACacheFull(t *testing.T) {
 			a.begin()
 			calls = append(calls, a)
 		}
-		for batch := range slices.Chunk(calls, 100) { // the second ends when the first has shown that they do not come back
+		// The second batch ends after the first has shown that such calls have no follow-up.
+		for batch := range slices.Chunk(calls, 100) {
 			for _, a := range batch {
 				a.end()
 			}
@@ -113,7 +114,7 @@ func TestManyCallsThatNeededNoRoomDoNotKeepACacheFull(t *testing.T) {
 	}
 }
 
-func TestTenantWhoseSessionsComeBackIsHeldAgain(t *testing.T) {
+func TestTenantWhoseSessionsComeBackIsQueuedAgain(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	for range 40 {
 		g.call(0, agentBytes)
@@ -132,7 +133,7 @@ func TestTenantWhoseSessionsComeBackIsHeldAgain(t *testing.T) {
 	}
 }
 
-func TestPausesCountByTheRoomThatTheyConcern(t *testing.T) {
+func TestPausesAreWeightedBySessionSize(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	large, small := g.agent(3*agentBytes), g.agent(agentBytes/4)
 	for range 50 {

@@ -12,7 +12,8 @@ import (
 	"kvca/state/session"
 )
 
-// beginUntilOneWaits begins the turns of at most so many new agents, and returns those that run. edit may be nil.
+// beginUntilOneWaits starts new agents until one is queued or most have started, and returns those
+// that run. edit may be nil.
 func (g *placeRig) beginUntilOneWaits(most int, edit func(*agent)) (running []*agent) {
 	for range most {
 		a := g.agent(agentBytes)
@@ -29,7 +30,7 @@ func (g *placeRig) beginUntilOneWaits(most int, edit func(*agent)) (running []*a
 	return running
 }
 
-func TestTurnsBeginBeforeTheFirstEviction(t *testing.T) {
+func TestAdmissionBeginsBeforeTheFirstEviction(t *testing.T) {
 	for name, c := range map[string]struct {
 		config func(*router.Config)
 		edit   func(*agent)
@@ -54,7 +55,7 @@ func TestTurnsBeginBeforeTheFirstEviction(t *testing.T) {
 	}
 }
 
-func TestPlacesAreRecordedOnlyOnceTheCachesFill(t *testing.T) {
+func TestReservationsAreRecordedOnlyOnceTheCachesFill(t *testing.T) {
 	g := newAutoRig(t, nil)
 	g.SetCache(g.Members[0], 10*placeRigTokens, 0)
 	g.agent(agentBytes).turn()
@@ -63,7 +64,7 @@ func TestPlacesAreRecordedOnlyOnceTheCachesFill(t *testing.T) {
 		t.Errorf("a cache with room has the places %+v", got)
 	}
 	for _, a := range first {
-		clear(a.request.Chain) // a gateway uses that memory again once the answer has begun
+		clear(a.request.Chain) // the gateway reuses this memory once the response has begun
 	}
 	later := g.beginUntilOneWaits(30, nil)
 	if got := g.Config.Places.Model(session.NameKey("m"), 0, g.Clock).Residents; got.Sessions != len(first)+len(later) || got.Bytes < int64(got.Sessions)*agentBytes {
@@ -100,7 +101,7 @@ func TestRecordingEndsWhereSessionsOnlySeemToFillTheCaches(t *testing.T) {
 	}
 }
 
-func TestSkipPlaceAllocatesNothingForARequestOfNoAgent(t *testing.T) {
+func TestSkipPlaceAllocatesNothingForANonAgentRequest(t *testing.T) {
 	g := newAutoRig(t, nil)
 	request := routertest.Request(cbr.Bootstrap, routertest.Text(1, agentBytes))
 	if n := testing.AllocsPerRun(10, func() { g.Clock += time.Second; g.SkipPlace(request, g.Members, nil) }); n != 0 {
@@ -108,7 +109,7 @@ func TestSkipPlaceAllocatesNothingForARequestOfNoAgent(t *testing.T) {
 	}
 }
 
-func TestCacheOfAnUntoldSizeQueuesOnlyAfterEvictions(t *testing.T) {
+func TestCacheOfAnUnreportedSizeQueuesOnlyAfterEvictions(t *testing.T) {
 	for _, auto := range []bool{true, false} {
 		for evicted, wantHold := range map[int]bool{0: false, 1: false, 4: true} {
 			g := newAutoRig(t, nil)
@@ -119,7 +120,7 @@ func TestCacheOfAnUntoldSizeQueuesOnlyAfterEvictions(t *testing.T) {
 			if len(agents) != many {
 				t.Fatalf("auto is %v: only %d agents run", auto, len(agents))
 			}
-			for _, a := range agents { // which shows that they hardly grow
+			for _, a := range agents { // a second turn shows that they hardly grow
 				a.end()
 				a.begin()
 			}
@@ -180,7 +181,8 @@ func TestOneResidentMakesRoomForARequestThatHasWaitedLong(t *testing.T) {
 	}
 }
 
-// BenchmarkSkipPlace is what --session-wait auto costs an agent's turn on a fleet with room.
+// BenchmarkSkipPlace measures what --session-wait auto costs an agent's turn on a fleet with free
+// capacity.
 func BenchmarkSkipPlace(b *testing.B) {
 	g := routertest.New(b, 64, nil)
 	for _, backend := range g.Members {

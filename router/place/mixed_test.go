@@ -12,14 +12,14 @@ import (
 	"kvca/state/session"
 )
 
-// question returns a client that names no session.
+// question returns a client that sends no session ID.
 func (g *placeRig) question() *agent {
 	a := g.agent(agentBytes)
 	a.session = query.Session{}
 	return a
 }
 
-func TestNewGatewayHoldsItsFirstBatch(t *testing.T) {
+func TestNewGatewayQueuesItsFirstBatch(t *testing.T) {
 	g := &placeRig{Rig: routertest.New(t, 1, nil)}
 	g.SetCache(g.Members[0], placeRigTokens, 0)
 	residents := g.beginUntilOneWaits(tooManyAgents, nil)
@@ -70,7 +70,7 @@ func TestSessionBackFromALongPausePaysOnlyForWhatItComputes(t *testing.T) {
 	}
 }
 
-func TestSessionBackFromALongPauseIsNotHeld(t *testing.T) {
+func TestSessionBackFromALongPauseIsNotQueued(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	person, coder, lessImportant := g.question(), g.agent(agentBytes), g.agent(agentBytes)
 	lessImportant.owner = session.Owner{Tenant: 1, Class: 9, Weight: 1}
@@ -120,7 +120,7 @@ func TestQuestionsDoNotWaitOnceNoSessionIsLeft(t *testing.T) {
 	}
 }
 
-func TestQuestionsThatAreNotHeldLeaveACacheOneSession(t *testing.T) {
+func TestUnqueuedQuestionsLeaveCapacityForOneSession(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	call := g.question()
 	call.messages[0] = routertest.Text(-1, 4*agentBytes+agentBytes/2)
@@ -179,7 +179,7 @@ func TestMissAfterAFlushLeavesTheCapacityAlone(t *testing.T) {
 	for i := range 10 {
 		a.begin()
 		a.ticket.Observe(a.request.Bytes/4, int64(i+1))
-		if i%2 == 0 { // during a turn, which spoils the next one too
+		if i%2 == 0 { // a flush during a turn makes the next turn miss too
 			g.Void(g.Members[0])
 		}
 		a.end()
@@ -189,7 +189,7 @@ func TestMissAfterAFlushLeavesTheCapacityAlone(t *testing.T) {
 	}
 }
 
-func TestPlacesAreAtThePrefillEngineWhereItComputesAllPrompts(t *testing.T) {
+func TestReservationsAreOnThePrefillEngineIfItComputesAllPrompts(t *testing.T) {
 	g := newPlaceRig(t, 2)
 	pair := fleet.Transfer{Group: "pair", Required: true}
 	g.Members[0].SetRole(fleet.RolePrefill, pair)

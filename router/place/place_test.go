@@ -15,7 +15,7 @@ import (
 	"kvca/state/session"
 )
 
-// The caches of placeRig hold five agents' prompts, and have room for four newcomers.
+// Each cache of a placeRig holds five agents' prompts, and admits four new agents.
 const (
 	agentBytes      = 20_000
 	placeRigTokens  = 28_000
@@ -23,14 +23,14 @@ const (
 	placeRigRefill  = 5600 * time.Millisecond
 )
 
-// What package holding promises.
+// These constants repeat the guarantees of package holding.
 const (
 	minIdle = time.Second
 	minStay = 4
 	maxStay = 512
 )
 
-// placeRig is a rig whose sessions are known to come back after 1.2 s.
+// placeRig is a rig for session admission that has learned that sessions return after 1.2 s.
 type placeRig struct {
 	*routertest.Rig
 	pool   string
@@ -45,7 +45,7 @@ type agent struct {
 	messages []string
 	session  query.Session
 	owner    session.Owner
-	opening  string // tells its conversation from others that begin alike
+	opening  string // distinguishes its conversation from others with the same start
 	timeout  time.Duration
 	request  *query.Request
 	ticket   *ticket.Ticket
@@ -75,7 +75,7 @@ func (g *placeRig) agent(bytes int) *agent {
 	}
 }
 
-// fill starts the turns of as many agents as enter one backend, and ends them with the test.
+// fill starts the turns of as many agents as one backend admits, and ends them with the test.
 func (g *placeRig) fill() (running []*agent) {
 	for range agentsThatEnter {
 		a := g.agent(agentBytes)
@@ -98,7 +98,7 @@ func (a *agent) prepare() {
 	a.messages = append(a.messages, "a", "q")
 }
 
-// ask asks for the next turn's place, and reports whether it has to wait.
+// ask requests admission for the next turn, and reports whether the turn has to wait.
 func (a *agent) ask() (waits bool) {
 	a.prepare()
 	if !a.g.auto || !a.g.SkipPlace(a.request, a.g.Members, func() session.Owner { return a.owner }) {
@@ -115,7 +115,8 @@ func (a *agent) begin() {
 	a.run()
 }
 
-// enter is like begin, but also takes space that is kept for the growth of a model's first sessions.
+// enter is like begin, but also takes space that is kept for the growth of a model's first
+// sessions.
 func (a *agent) enter() {
 	if a.ask() {
 		a.request.Place.Enter(a.g.Members)
@@ -139,7 +140,7 @@ func (a *agent) turn() {
 	a.end()
 }
 
-// addUntoldTier gives each backend a CPU tier whose size it does not tell.
+// addUntoldTier gives each backend an offloaded CPU cache whose size it does not report.
 func (g *placeRig) addUntoldTier() {
 	tiers := fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheTiers, From: fleet.FromEngine}
 	for _, b := range g.Members {
@@ -148,14 +149,14 @@ func (g *placeRig) addUntoldTier() {
 	}
 }
 
-// giveSlots lets the first backend have so many slots in place of a shared cache.
+// giveSlots gives the first backend the given number of slots instead of a shared cache.
 func (g *placeRig) giveSlots(slots int) {
 	g.Members[0].Describe(fleet.Capacity{Kind: fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheSlots, From: fleet.FromEngine}, Slots: fleet.Count(slots, fleet.FromEngine)})
 }
 
 func (g *placeRig) hasPlace() bool { return g.HasPlace("m", g.Members, agentBytes) }
 
-func TestNewSessionWaitsUntilAResidentFreesItsPlace(t *testing.T) {
+func TestNewSessionWaitsUntilAResidentFreesItsReservation(t *testing.T) {
 	for name, free := range map[string]func(*placeRig, *agent){
 		"it stays away": func(g *placeRig, a *agent) {
 			a.end()
@@ -198,7 +199,7 @@ func TestNewSessionDoesNotOvertakeAWaiter(t *testing.T) {
 	}
 }
 
-func TestOnlyLongSessionsAreHeld(t *testing.T) {
+func TestOnlyLongSessionsAreQueued(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	residents := g.fill()
 	question, short := g.agent(agentBytes), g.agent(3000)
@@ -215,7 +216,7 @@ func TestOnlyLongSessionsAreHeld(t *testing.T) {
 	}
 }
 
-func TestFirstQuestionKeepsAPlaceWhereMostAreFollowedUp(t *testing.T) {
+func TestFirstQuestionKeepsAReservationIfMostAreFollowedUp(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	question := func() *agent {
 		a := g.agent(agentBytes)
@@ -238,7 +239,7 @@ func TestFirstQuestionKeepsAPlaceWhereMostAreFollowedUp(t *testing.T) {
 	}
 }
 
-func TestSessionsBehindOneSystemPromptCountItOnce(t *testing.T) {
+func TestSessionsWithOneSystemPromptCountItOnce(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	for system := range 3 {
 		for range 2 {
@@ -266,7 +267,7 @@ func TestResidentStaysWithItsPromptInAFullCache(t *testing.T) {
 	}
 }
 
-func TestNothingIsHeldWhereItCannotPay(t *testing.T) {
+func TestNothingIsQueuedWhereQueueingCannotPay(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, prepare := range map[string]func(*placeRig){
 		"sessions do not come back": func(g *placeRig) {
@@ -314,7 +315,7 @@ func TestSessionTakesOneSlotWhateverItsSize(t *testing.T) {
 	}
 }
 
-func TestTierCountsWithItsWholeSize(t *testing.T) {
+func TestOffloadedCacheCountsWithItsWholeSize(t *testing.T) {
 	for _, from := range []fleet.Origin{fleet.FromConfig, fleet.FromEngine} {
 		g := newPlaceRig(t, 1)
 		tiers := fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheTiers, From: fleet.FromEngine}
@@ -401,7 +402,7 @@ func TestIdleBackendTakesASession(t *testing.T) {
 	}
 }
 
-// grow lets the agent's next prompt be longer by so many bytes.
+// grow adds the given number of bytes to the agent's next prompt.
 func (a *agent) grow(bytes int) {
 	a.messages = append(a.messages, routertest.Text(-100-a.g.agents, bytes))
 }
@@ -425,7 +426,8 @@ func TestOnlyTheResidentThatWasEvictedYields(t *testing.T) {
 	}
 }
 
-// An engine never evicts the prompt of a running request, although the block map does if enough other prompts follow.
+// An engine never evicts the prompt of a running request, although the block map does if enough
+// other prompts follow.
 func TestResidentThatSeemsEvictedLeavesTheQueueFirst(t *testing.T) {
 	g := newPlaceRig(t, 1)
 	slow := g.agent(agentBytes)
@@ -460,7 +462,7 @@ func TestResidentYieldsIfRunningRequestsWouldOverwriteIt(t *testing.T) {
 	}
 }
 
-func TestSessionsTakeTurnsWithoutEnd(t *testing.T) {
+func TestEndlessSessionEventuallyYieldsToAWaiter(t *testing.T) {
 	longtest.SkipIfShort(t)
 	g := newPlaceRig(t, 1)
 	a := g.fill()[0]
@@ -544,7 +546,7 @@ func TestEmptyBackendTakesASessionOfAnySize(t *testing.T) {
 	g.agent(10 * agentBytes).turn()
 }
 
-// missRepeatedly lets a session have so many turns that find next to nothing in the cache.
+// missRepeatedly runs the given number of turns, each with almost no cached tokens.
 func (a *agent) missRepeatedly(turns int) {
 	for i := range turns {
 		a.begin()
@@ -567,7 +569,7 @@ func TestMissesLowerOnlyASizeThatIsAnEstimate(t *testing.T) {
 	}
 }
 
-func TestEvictionsFromOneCacheOfAnUntoldSizeLimitTheOthers(t *testing.T) {
+func TestEvictionsFromOneCacheOfAnUnreportedSizeLimitTheOthers(t *testing.T) {
 	g := newPlaceRig(t, 2)
 	g.addUntoldTier()
 	g.agent(agentBytes).missRepeatedly(5)

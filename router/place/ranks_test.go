@@ -9,7 +9,8 @@ import (
 
 const rankAgentBytes = 3 * agentBytes
 
-// newRankPlaceRig has three ranks with room for one agent each. As one cache they would take four.
+// newRankPlaceRig has three ranks with capacity for one agent each. As a single cache, they would
+// admit four.
 func newRankPlaceRig(t *testing.T) *placeRig {
 	g := newPlaceRig(t, 1)
 	g.Members[0].SetRanks(0, make([]int64, 3))

@@ -23,7 +23,7 @@ func adapterRequest(adapter, seed int) *query.Request {
 	return req
 }
 
-// runAdapters sends requests, of which concurrent run at a time, and returns the tickets in order.
+// runAdapters sends requests, concurrent at a time, and returns the tickets in order.
 func runAdapters(g *routertest.Rig, requests, concurrent int, adapter func() int) (tickets []*ticket.Ticket) {
 	for i := range requests + concurrent {
 		if i >= concurrent {

@@ -42,7 +42,7 @@ func TestSharedPromptSpreadsBeforeTheFirstAnswer(t *testing.T) {
 	for user := range 8 {
 		req := routertest.Request(cbr.Bootstrap, routertest.Text(0, 12_000), routertest.Text(1+user, 600))
 		req.MaxOutputTokens = 150
-		ticket := g.MustRoute(req) // unstreamed, so none begins
+		ticket := g.MustRoute(req) // non-streaming, so no response begins
 		defer ticket.Close()
 	}
 	if got := running(g); slices.Min(got) < 3 {

@@ -70,7 +70,7 @@ func TestSessionsMoveToAddedBackendsAndStay(t *testing.T) {
 	}
 }
 
-func TestTwoSessionsOnOneBackendPartForAnIdleOne(t *testing.T) {
+func TestTwoSessionsOnOneBackendSpreadToAnIdleOne(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	g.Members[1].SetStanding(fleet.Starting)
 	g.TeachAnswers(1000)
@@ -178,7 +178,7 @@ func TestYoungSessionCountsFewLaterTurns(t *testing.T) {
 	}
 }
 
-func TestLastSessionsOfAStepLeaveForIdleBackends(t *testing.T) {
+func TestLastSessionsOfARolloutStepMoveToIdleBackends(t *testing.T) {
 	for name, c := range map[string]struct {
 		finish bool
 		rounds int
@@ -206,7 +206,8 @@ func TestLastSessionsOfAStepLeaveForIdleBackends(t *testing.T) {
 	}
 }
 
-// Samples hit the checkpoint at their prompt's end, and their rate has nothing to do with the last use of their system prompt.
+// Samples of one prompt hit the checkpoint at its end, and their rate does not depend on when their
+// system prompt was last used.
 func TestCopyOfASampledPromptCostsTheSameAfterAPauseAndOnAHybridModel(t *testing.T) {
 	copyCost := func(hasCheckpoints bool, pause time.Duration) float64 {
 		g := routertest.New(t, 2, nil)

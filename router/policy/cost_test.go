@@ -15,7 +15,7 @@ import (
 	"kvca/state/cbr"
 )
 
-// Where queues are alike, new conversations go where they push out least.
+// If the queues are equal, new conversations go where they evict the least.
 func TestNovelWorkGoesWhereThereIsRoom(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	full, roomy := g.Members[0], g.Members[1]
@@ -37,8 +37,8 @@ func TestNovelWorkGoesWhereThereIsRoom(t *testing.T) {
 	}
 }
 
-// A queue that is worth leaving a prefix for while the others are idle is not
-// when they are all as busy: work that was saved is what they lack.
+// A request leaves its cached prefix to avoid a queue if other backends are idle. If all are busy,
+// it stays, because saved prefill is what the fleet needs most.
 func TestAPrefixIsWorthMoreWhereAllAreBusy(t *testing.T) {
 	const backlog, lead, prompt = 30, 40_000, 8192
 	leaves := func(everywhere int) bool {
@@ -73,8 +73,8 @@ func TestAPrefixIsWorthMoreWhereAllAreBusy(t *testing.T) {
 	}
 }
 
-// Of two idle backends a new conversation goes to the faster one, and a follow-up to
-// the one that holds it all the same.
+// Of two idle backends, a new conversation goes to the faster one. A follow-up still goes to the
+// backend that has it cached.
 func TestAnIdleFasterBackendIsPreferred(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	g.Members[0].SetSpeed(0.5)
@@ -91,7 +91,7 @@ func TestAnIdleFasterBackendIsPreferred(t *testing.T) {
 	}
 }
 
-// An engine whose cache is full of requests that run makes the next one wait.
+// If running requests fill an engine's KV cache, the next request has to wait.
 func TestNewWorkAvoidsACacheFullOfRequests(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	crowded := g.Members[0]
@@ -102,8 +102,8 @@ func TestNewWorkAvoidsACacheFullOfRequests(t *testing.T) {
 		open = append(open, g.MustRoute(req))
 		open[len(open)-1].Begin()
 	}
-	crowded.SetUsage(0.95, 10) // room for nine
-	g.Members[1].SetBypass(9)  // as loaded otherwise
+	crowded.SetUsage(0.95, 10) // the cache fits nine requests
+	g.Members[1].SetBypass(9)  // otherwise equally loaded
 	for i := range 10 {
 		if at := g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(10+i, 2100))); at == crowded.ID {
 			t.Fatalf("conversation %d went to the full one", i)
@@ -118,8 +118,8 @@ func TestNewWorkAvoidsACacheFullOfRequests(t *testing.T) {
 	}
 }
 
-// Of backends that are alike the near one is chosen; a prefix there, or a queue here,
-// outweighs the way.
+// Of equal backends, the one in the gateway's zone is chosen. A cached prefix in the other zone, or
+// a queue in this one, outweighs the distance.
 func TestTheOwnZoneComesFirstWhereTheCostAllows(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	far, near := g.Members[0], g.Members[1]
@@ -153,7 +153,7 @@ func TestZonesCountNothingWhereTheyAreSwitchedOff(t *testing.T) {
 	}
 }
 
-func TestOnlyARuleCanBeLeftOut(t *testing.T) {
+func TestOnlyAKnownRuleCanBeDisabled(t *testing.T) {
 	c := router.DefaultConfig()
 	c.Cost.Without = "queues"
 	if err := c.Validate(); err == nil || !strings.Contains(err.Error(), "queue, ") {
@@ -161,7 +161,8 @@ func TestOnlyARuleCanBeLeftOut(t *testing.T) {
 	}
 }
 
-// An unstreamed request keeps its prompt in the queue until it ends, so queues differ by chance as the requests do.
+// A non-streaming request counts as queued prefill until it ends, so the backends' queues differ by
+// chance, as their request counts do.
 func TestAFollowUpStaysWhileQueuesDifferByChance(t *testing.T) {
 	for _, c := range []struct {
 		loads []int
@@ -193,10 +194,10 @@ func factsOf(b *fleet.Backend) fleet.Facts {
 	return facts[0]
 }
 
-// pressureCacheTime is after how long decisions see a changed pressure.
+// pressureCacheTime is how long it takes until routing sees a change in cache pressure.
 const pressureCacheTime = 250 * time.Millisecond
 
-func TestRequestWithoutWorkNeitherPaysForNorCountsAsALoad(t *testing.T) {
+func TestRequestWithoutInferenceNeitherPaysForNorCountsAsAModelLoad(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	capacity := routertest.SlotCache(1)
 	capacity.Loaded = fleet.Sourced[[]string]{Value: []string{"other"}, From: fleet.FromEngine}
@@ -212,7 +213,7 @@ func TestRequestWithoutWorkNeitherPaysForNorCountsAsALoad(t *testing.T) {
 	}
 }
 
-func TestLoadSpendsTheTimeThatRequestsHaveLost(t *testing.T) {
+func TestModelLoadResetsTheWaitingTimeThatJustifiedIt(t *testing.T) {
 	g := routertest.New(t, 3, nil)
 	empty := routertest.SlotCache(1)
 	empty.Loaded = fleet.Sourced[[]string]{Value: nil, From: fleet.FromEngine}

@@ -46,7 +46,7 @@ func TestFollowUpWithoutAKnownPrefixMayGoAnywhere(t *testing.T) {
 	}
 }
 
-func TestTheGuardLetsLoadDecide(t *testing.T) {
+func TestImbalanceGuardLetsLoadDecide(t *testing.T) {
 	for _, name := range []string{"two-phase", "weighted"} {
 		g := routertest.New(t, 2, func(c *router.Config) { c.Policy, c.Guard = name, policy.Guard{Absolute: 4, Relative: 1.5} })
 		holder := g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(1, 4096)))

@@ -24,7 +24,7 @@ func BenchmarkEnterWithRoom(b *testing.B) {
 	})
 }
 
-// Another pool's waiters cost a request a lock, not a wait.
+// Waiters in another pool must cost a request only a lock, and no wait.
 func BenchmarkEnterBesideAFullPool(b *testing.B) {
 	q := New(Config{}, nil)
 	ctx, cancel := context.WithCancel(context.Background())

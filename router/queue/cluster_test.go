@@ -18,23 +18,23 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// queueCluster is nodes that share the pool "p", which is called from the first of them that
-// each can reach. Messages come in order, after delay, unless their way is cut.
+// queueCluster is a set of nodes that share the pool "p". Each node uses the first node that it can
+// reach as the scheduler. Messages arrive in order after delay, unless their link is cut.
 type queueCluster struct {
 	fakePool
 	nodes []*Queue
 	delay time.Duration
 
 	mu    sync.Mutex
-	least int64           // that ever were free
+	least int64           // the lowest number of free slots so far
 	cut   map[[2]int]bool // from, to
-	mute  map[int]bool    // what it says is lost, and its links stay up
+	mute  map[int]bool    // nodes whose messages are lost while their links stay up
 	ways  map[[2]int]chan *queuemsg.Message
 	done  chan struct{}
 	work  sync.WaitGroup
 }
 
-// end is one node's end of the street.
+// end is one node's connection to the cluster.
 type end struct {
 	s    *queueCluster
 	self int
@@ -112,7 +112,7 @@ func (s *queueCluster) carry(way <-chan *queuemsg.Message, from, to int) {
 	}
 }
 
-// part cuts the ways between two nodes, or joins them again.
+// part cuts the links between two nodes, or restores them.
 func (s *queueCluster) part(a, b int, cut bool) {
 	s.mu.Lock()
 	s.cut[[2]int{a, b}], s.cut[[2]int{b, a}] = cut, cut
@@ -123,7 +123,7 @@ func (s *queueCluster) part(a, b int, cut bool) {
 	}
 }
 
-// audit finds what is left of those who don't wait any more.
+// audit checks that requests that no longer wait have left no state behind.
 func (s *queueCluster) audit() error {
 	for i, q := range s.nodes {
 		if usage := q.Usage(); len(usage) > 0 || q.leases.peerCount != 0 || q.leases.reporting {
@@ -144,7 +144,7 @@ func (s *queueCluster) audit() error {
 }
 
 func (s *queueCluster) close(t *testing.T) {
-	time.Sleep(time.Minute) // what is late comes, what is forgotten goes
+	time.Sleep(time.Minute) // lets late messages arrive and stale state expire
 	synctest.Wait()
 	if err := s.audit(); err != nil {
 		t.Error(err)
@@ -153,8 +153,8 @@ func (s *queueCluster) close(t *testing.T) {
 	s.work.Wait()
 }
 
-// visit goes through the queue of a node, stays for a while and leaves. It returns how
-// long it waited.
+// visit waits in a node's queue, holds a slot for stay, and releases it. It returns how long it
+// waited.
 func (s *queueCluster) visit(ctx context.Context, node int, w Waiter, stay time.Duration) (time.Duration, error) {
 	q := s.nodes[node]
 	w.Lease = new(Lease)
@@ -175,7 +175,7 @@ func (s *queueCluster) visit(ctx context.Context, node int, w Waiter, stay time.
 	return waited, nil
 }
 
-// flood keeps so many visitors of one tenant at a node until ctx ends.
+// flood keeps the given number of one tenant's clients busy at a node until ctx ends.
 func (s *queueCluster) flood(ctx context.Context, node, visitors int, who string, stay time.Duration, all *sync.WaitGroup) *atomic.Int64 {
 	var served atomic.Int64
 	for range visitors {
@@ -197,7 +197,7 @@ func TestAQuietTenantDoesNotWaitForOthersOnAnyNode(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var all sync.WaitGroup
 		for node := range nodes {
-			if node != 5 { // where no slot ever becomes free but that of the quiet one
+			if node != 5 { // node 5 frees only the quiet tenant's own slots
 				s.flood(ctx, node, 40, "flood", stay+time.Duration(node)*10*time.Millisecond, &all)
 			}
 		}
@@ -215,13 +215,13 @@ func TestAQuietTenantDoesNotWaitForOthersOnAnyNode(t *testing.T) {
 	})
 }
 
-func TestNodesTakeTurns(t *testing.T) {
+func TestNodesShareSlotsFairly(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		s := newQueueCluster(3, 4, time.Millisecond)
 		ctx, cancel := context.WithCancel(t.Context())
 		var all sync.WaitGroup
 		one := s.flood(ctx, 1, 8, "a", 100*time.Millisecond, &all)
-		time.Sleep(time.Second) // it has all slots
+		time.Sleep(time.Second) // tenant a now has all slots
 		two := s.flood(ctx, 2, 8, "b", 100*time.Millisecond, &all)
 		was := one.Load()
 		time.Sleep(20 * time.Second)
@@ -238,7 +238,7 @@ func TestNodesTakeTurns(t *testing.T) {
 	})
 }
 
-func TestCallersThatGoAndAreSilentAreDoneWithout(t *testing.T) {
+func TestNodesKeepServingIfTheSchedulerIsCutOffOrSilent(t *testing.T) {
 	for name, lose := range map[string]func(s *queueCluster){
 		"cut off": func(s *queueCluster) { s.part(0, 1, true); s.part(0, 2, true) },
 		"silent":  func(s *queueCluster) { s.mu.Lock(); s.mute[0] = true; s.mu.Unlock() },
@@ -255,7 +255,8 @@ func TestCallersThatGoAndAreSilentAreDoneWithout(t *testing.T) {
 				was := []int64{served[0].Load(), served[1].Load()}
 				time.Sleep(10 * time.Second)
 				for i := range served {
-					if n := served[i].Load() - was[i]; n < 30 { // each node calls its own by chance
+					// Each node now admits its own waiters, without coordination.
+					if n := served[i].Load() - was[i]; n < 30 {
 						t.Errorf("node %d: %d were served in 10 s, 100 is its share", i+1, n)
 					}
 				}
@@ -292,9 +293,9 @@ func TestNodeAdmitsItsOwnWaiterForAPoolThatTheSchedulerLacks(t *testing.T) {
 	})
 }
 
-// Nodes are parted, fall silent and come back while requests come and go: every request
-// ends as it should, slots are used twice only where nodes can't know, and nothing is
-// left. KVCA_SEED repeats one run.
+// Nodes are partitioned, fall silent and return while requests come and go. Every request must end
+// properly, slots may be overbooked only where nodes cannot know of each other, and no state may
+// leak. KVCA_SEED repeats one run.
 func TestSharedQueuesUnderAnySchedule(t *testing.T) {
 	longtest.SkipIfShort(t)
 	first, runs := rand.Uint64(), 30
@@ -362,7 +363,7 @@ func anySchedule(t *testing.T, seed uint64) {
 	if int(s.free.Load()) != slots || ended.Load() != visitors {
 		t.Errorf("%d of %d slots are free, %d of %d have ended", s.free.Load(), slots, ended.Load(), visitors)
 	}
-	if s.least < -int64(nodes*slots) { // each node may let as many in before it sees the others
+	if s.least < -int64(nodes*slots) { // each node may fill all slots before it sees the others
 		t.Errorf("slots were used %d times too often at once", -s.least)
 	}
 	s.close(t)
@@ -390,7 +391,8 @@ func TestBookingEndsAtTheNodeThatAdmitted(t *testing.T) {
 		s := newQueueCluster(2, 1, time.Millisecond)
 		defer s.close(t)
 		q := s.nodes[1]
-		s.nodes[0].Share(end{s, 0}, func(string, int64) (int, bool) { return 0, false }) // so it declines
+		// Node 0 reports an unknown pool, so it declines to schedule the waiter.
+		s.nodes[0].Share(end{s, 0}, func(string, int64) (int, bool) { return 0, false })
 		s.admitAtPeer(t).Release()
 		time.Sleep(100 * time.Millisecond)
 		if _, ok := q.TryLease("p", "", nil, s.room); !ok {

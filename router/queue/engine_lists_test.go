@@ -15,7 +15,8 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// slotEngines are engines with one slot each, whose load all nodes see at once. Node 0 is the scheduler.
+// slotEngines are engines with one slot each, whose load all nodes see at once. Node 0 is the
+// scheduler.
 type slotEngines struct {
 	*queueCluster
 	lists []*nodeEngines
@@ -30,7 +31,7 @@ type slotEngines struct {
 type nodeEngines struct {
 	end
 	all     *slotEngines
-	limit   queuemsg.Limit // of its waiters
+	limit   queuemsg.Limit // the limit of its waiters
 	engines atomic.Pointer[queuemsg.Engines]
 	sent    [256]atomic.Int64
 }
@@ -85,7 +86,8 @@ func (n *nodeEngines) RoomIn(_ string, subset *Subset, _ int64) (free int) {
 	return free
 }
 
-// occupy changes the slot of the first of keys that is not in that state, and returns its key, or 0.
+// occupy finds the first engine in keys whose slot is not yet in the state isBusy, and sets that
+// state. It returns the engine's key, or 0 if there is none.
 func (s *slotEngines) occupy(isBusy bool, keys ...uint64) uint64 {
 	s.busyMu.Lock()
 	defer s.busyMu.Unlock()
@@ -98,7 +100,8 @@ func (s *slotEngines) occupy(isBusy bool, keys ...uint64) uint64 {
 	return 0
 }
 
-// run waits at a node, runs for a while, and returns the engine's key. It returns 0 if the wait has failed, or was in vain.
+// run queues a request at a node, runs it for stay, and returns the engine's key. It returns 0 if
+// the wait failed, or if the admitted request found no free engine.
 func (s *slotEngines) run(ctx context.Context, node int, stay time.Duration) uint64 {
 	q, n := s.nodes[node], s.lists[node]
 	w := Waiter{Limit: n.limit, Admission: new(Admission), Lease: new(Lease), Tenant: "0"}
@@ -119,14 +122,15 @@ func (s *slotEngines) run(ctx context.Context, node int, stay time.Duration) uin
 	return key
 }
 
-// runsWithin reports whether a request at a node gets an engine within a time.
+// runsWithin reports whether a request at a node gets an engine within limit.
 func (s *slotEngines) runsWithin(node int, limit time.Duration) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
 	return s.run(ctx, node, 0) != 0
 }
 
-// load keeps eight clients at each node for a time, and returns their answers by node. An answer takes a tenth of a second.
+// load runs eight clients at each node for d, and returns the number of responses by node. A
+// response takes 0.1 s.
 func (s *slotEngines) load(d time.Duration) []int {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	defer cancel()
@@ -156,7 +160,7 @@ func (s *slotEngines) listMessages() (n int64) {
 	return n
 }
 
-func TestNodesWithDifferentEnginesFillAllAndShareAlike(t *testing.T) {
+func TestNodesWithDifferentEnginesFillAllAndShareEqually(t *testing.T) {
 	longtest.SkipIfShort(t)
 	all := usable(1, 2, 3, 4)
 	for name, byNode := range map[string][]queuemsg.Engines{
@@ -178,7 +182,7 @@ func TestNodesWithDifferentEnginesFillAllAndShareAlike(t *testing.T) {
 	}
 }
 
-func TestNodesShareAnEngineThatIsAllTheyHaveAndTheSchedulerLacks(t *testing.T) {
+func TestNodesShareTheirOnlyEngineIfTheSchedulerLacksIt(t *testing.T) {
 	longtest.SkipIfShort(t)
 	simtest.Test(t, func(t *testing.T) {
 		s := newSlotEngines(usable(1), usable(2), usable(2))
@@ -209,7 +213,7 @@ func TestWaitersReturnToAnEngineThatTheirNodeRegains(t *testing.T) {
 		s := newSlotEngines(usable(1, 2), usable(1))
 		defer s.close(t)
 		s.occupy(true, 1)
-		s.runsWithin(1, time.Second) // in vain, but its admission tells the node that the lists differ
+		s.runsWithin(1, time.Second) // fails, but shows the node that the engine lists differ
 		time.AfterFunc(5*time.Second, func() { s.lists[1].engines.Store(new(usable(1, 2))) })
 		began := time.Now()
 		if !s.runsWithin(1, 15*time.Second) || time.Since(began) > 5*time.Second+2*lacksTTL {
@@ -257,7 +261,7 @@ func TestListsAreSentOnlyAfterAChange(t *testing.T) {
 	})
 }
 
-func TestLackHoldsForWaitersThatTheSchedulerHasAlready(t *testing.T) {
+func TestMissingEngineAppliesToWaitersThatAreAlreadyQueued(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		s := newSlotEngines(usable(1, 2), usable(1))
 		defer s.close(t)
@@ -281,7 +285,7 @@ func TestNodeStaysWithASchedulerThatListsItsEngines(t *testing.T) {
 	})
 }
 
-func TestPeersCannotGrowWhatIsKeptOfTheirEngines(t *testing.T) {
+func TestPeersEngineListsAreBounded(t *testing.T) {
 	longtest.SkipIfShort(t)
 	simtest.Test(t, func(t *testing.T) {
 		s := newSlotEngines(usable(1), usable(1))

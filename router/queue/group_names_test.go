@@ -7,7 +7,7 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// namedFleet has one group, and adopts any name.
+// namedFleet has one group, and adopts any name for it.
 type namedFleet struct {
 	NoFleet
 	own, adopted string

@@ -67,7 +67,7 @@ func TestPoolsOfAGroupDoNotGiveAwayOneSlotTwice(t *testing.T) {
 	})
 }
 
-// schedulerLog is a cluster without peers, which records whose scheduler is asked for.
+// schedulerLog is a cluster without peers, which records the names whose scheduler is looked up.
 type schedulerLog map[string]bool
 
 func (l schedulerLog) Scheduler(name string) string      { l[name] = true; return "" }
@@ -108,7 +108,7 @@ func TestWaiterThatEntersAgainKeepsItsAge(t *testing.T) {
 	})
 }
 
-// admitAtPeer returns the room that node 0 gives a waiter of node 1.
+// admitAtPeer returns the admission that node 0 grants to a waiter of node 1.
 func (s *queueCluster) admitAtPeer(t *testing.T) *Admission {
 	w := Waiter{Admission: new(Admission)}
 	if _, err := s.nodes[1].Wait(t.Context(), "p", w, s.room); err != nil {
@@ -117,7 +117,8 @@ func (s *queueCluster) admitAtPeer(t *testing.T) *Admission {
 	return w.Admission
 }
 
-// A request may wait 250 ms for a copy of its prompt, and as long for a peer.
+// An admitted request may wait 250 ms for another request with the same prompt, and 250 ms for a
+// peer.
 func TestSlotOfAPeersWaiterStaysTakenUntilItIsBooked(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		s := newQueueCluster(2, 1, time.Millisecond)
@@ -135,7 +136,8 @@ func TestSlotOfAPeersWaiterStaysTakenUntilItIsBooked(t *testing.T) {
 	})
 }
 
-// In a large burst, a node may take seconds to book what it has admitted.
+// In a large burst, a node may take seconds to reserve backends for the requests that it has
+// admitted.
 func TestSlotOfAWaiterStaysTakenUntilItIsReleased(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := New(Config{}, nil)

@@ -45,7 +45,7 @@ func TestFullQueueRefusesNoRequestThatHasASlot(t *testing.T) {
 	})
 }
 
-func TestLeaseOfAWaiterThatLeftIsGivenBack(t *testing.T) {
+func TestLeaseOfAWaiterThatLeftIsReleased(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := New(Config{}, nil)
 		var f fakePool

@@ -9,7 +9,8 @@ import (
 	"kvca/router/queue/waitlist"
 )
 
-// waitIn calls Wait on a goroutine of its own and lets it come to rest. An admitted request stays unbooked.
+// waitIn calls Wait in a goroutine, and returns once it blocks or ends. An admitted request
+// reserves no backend.
 func waitIn(t *testing.T, q *Queue, pool string, w Waiter, room Room) *pendingEnter {
 	w.Admission = new(Admission)
 	g := &pendingEnter{done: make(chan struct{}), admission: w.Admission}
@@ -23,7 +24,7 @@ func waitIn(t *testing.T, q *Queue, pool string, w Waiter, room Room) *pendingEn
 
 func roomOf(n int) Room { return func() int { return n } }
 
-// The waiter for one backend is on node 1, and node 0 schedules it.
+// The waiter that is pinned to one backend is on node 1, and node 0 schedules it.
 func TestArrivalPassesOnlyWaitersWithoutRoomOnAnyNode(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		s := newQueueCluster(3, 0, time.Millisecond)

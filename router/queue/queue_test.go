@@ -20,7 +20,7 @@ import (
 	"kvca/router/queue/admission"
 )
 
-// fakePool is a pool with so many slots.
+// fakePool is a pool with a number of free slots.
 type fakePool struct{ free atomic.Int64 }
 
 func (f *fakePool) room() int { return int(f.free.Load()) }
@@ -32,7 +32,7 @@ func waitingIn(q *Queue, pool string) int {
 	return q.local.CountInPool(pool)
 }
 
-// pendingEnter is one call of Enter that is under way.
+// pendingEnter is one call of Enter that is in progress.
 type pendingEnter struct {
 	waited    time.Duration
 	err       error
@@ -41,8 +41,8 @@ type pendingEnter struct {
 	admission *Admission
 }
 
-// enter calls Enter on a goroutine of its own and lets it come to rest. Who is let in
-// takes a slot and, where it waited, says that it is booked.
+// enter calls Enter in a goroutine, and returns once it blocks or ends. An admitted request takes a
+// slot and, if it had to wait, reports its reservation to the queue.
 func enter(t *testing.T, q *Queue, f *fakePool, w Waiter) *pendingEnter {
 	ctx, cancel := context.WithCancel(t.Context())
 	w.Admission = new(Admission)
@@ -67,7 +67,7 @@ func (g *pendingEnter) waits() bool {
 	}
 }
 
-// leave gives a slot back, as a request does that has ended.
+// leave frees a slot, as a finished request does.
 func (f *fakePool) leave(q *Queue) {
 	f.free.Add(1)
 	q.Freed("p")
@@ -85,7 +85,7 @@ func TestEntersAtOnceWhereThereIsRoom(t *testing.T) {
 	})
 }
 
-func TestEachThatEndsLetsOneIn(t *testing.T) {
+func TestEachFinishedRequestAdmitsOne(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := New(Config{}, nil)
 		var f fakePool
@@ -111,9 +111,9 @@ func TestEachThatEndsLetsOneIn(t *testing.T) {
 	})
 }
 
-// Room may come without a word: other nodes' requests end, backends are added. All of
-// it is used as fast as requests are booked, and no slot twice.
-func TestRoomThatNobodyTellsOfIsFoundAndNotUsedTwice(t *testing.T) {
+// Capacity may appear without a notification, when other nodes' requests end or backends are added.
+// The queue must use it as fast as requests reserve backends, and must not use a slot twice.
+func TestUnannouncedCapacityIsFoundAndNotUsedTwice(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := New(Config{}, nil)
 		var f fakePool
@@ -155,8 +155,8 @@ func TestSlotIsTakenWhileAPeerReportsNoBooking(t *testing.T) {
 	})
 }
 
-// A slot that becomes free between the look and the wait is not missed.
-func TestRoomInTheNickOfTime(t *testing.T) {
+// A slot that becomes free between the capacity check and the wait is not missed.
+func TestSlotFreedJustBeforeTheWaitIsNotMissed(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := New(Config{}, nil)
 		looks := 0
@@ -167,7 +167,7 @@ func TestRoomInTheNickOfTime(t *testing.T) {
 	})
 }
 
-func TestNobodyPassesThoseWhoWait(t *testing.T) {
+func TestNewRequestDoesNotOvertakeWaiters(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := New(Config{}, nil)
 		var f fakePool
@@ -217,7 +217,7 @@ func TestWaitEnds(t *testing.T) {
 	})
 }
 
-func TestClientThatLeavesGivesItsPlaceUp(t *testing.T) {
+func TestClientThatLeavesIsRemovedFromTheQueue(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := New(Config{}, nil)
 		var f fakePool
@@ -239,8 +239,8 @@ func TestClientThatLeavesGivesItsPlaceUp(t *testing.T) {
 	})
 }
 
-// The client leaves in the moment in which its turn comes: the turn is the next one's.
-func TestTurnOfOneWhoHasGoneIsAnothers(t *testing.T) {
+// A client disconnects just as it is admitted. Its slot must go to the next waiter.
+func TestAdmissionOfACancelledWaiterGoesToTheNext(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := New(Config{}, nil)
 		var f fakePool
@@ -249,7 +249,7 @@ func TestTurnOfOneWhoHasGoneIsAnothers(t *testing.T) {
 			t.Fatal(err)
 		}
 		next := enter(t, q, &f, Waiter{})
-		f.leave(q) // lets the first in, who does not look
+		f.leave(q) // admits the first waiter, which does not notice
 		if !next.waits() {
 			t.Fatal("both came in")
 		}
@@ -263,7 +263,7 @@ func TestTurnOfOneWhoHasGoneIsAnothers(t *testing.T) {
 	})
 }
 
-func TestFullQueueTurnsTheFloodAway(t *testing.T) {
+func TestFullQueueRejectsTheFloodingTenant(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := New(Config{MaxWaiting: 4}, nil)
 		var f fakePool
@@ -293,7 +293,7 @@ func TestFullQueueTurnsTheFloodAway(t *testing.T) {
 	})
 }
 
-// ticks is whether the timer is set.
+// ticks reports whether the timer is set.
 func (q *Queue) ticks() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -319,7 +319,7 @@ func TestTimerRunsOnlyWhileSomeoneWaits(t *testing.T) {
 	})
 }
 
-func TestWaitersOutOfRangeAreBroughtBack(t *testing.T) {
+func TestOutOfRangeValuesAreClamped(t *testing.T) {
 	if c := (Config{MaxWaiting: 1 << 30, MaxBytes: -1}).withDefaults(); c != (Config{MaxWaiting: maxWaitingLimit, MaxBytes: 256 << 20, MaxWait: 30 * time.Second}) {
 		t.Errorf("got %+v", c)
 	}
@@ -344,7 +344,7 @@ func TestWaitingIsCounted(t *testing.T) {
 		var f fakePool
 		enter(t, q, &f, Waiter{Class: 2})
 		enter(t, q, &f, Waiter{Class: 2})
-		enter(t, q, &f, Waiter{Class: 7}) // full
+		enter(t, q, &f, Waiter{Class: 7}) // rejected, since the queue is full
 		waiting := func(class int) float64 { return testutil.ToFloat64(q.metrics.waiting[class]) }
 		if waiting(2) != 2 || waiting(7) != 0 {
 			t.Errorf("waiting %v and %v", waiting(2), waiting(7))
@@ -370,8 +370,8 @@ func TestWaitingIsCounted(t *testing.T) {
 	})
 }
 
-// Many come and go at once: everyone gets an answer, and slots are not handed out
-// twice by those who wait.
+// Many requests come and go at once. Each must get a result, and no slot may be given to two
+// waiters.
 func TestCrowdIsServed(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		q := New(Config{MaxWaiting: 64}, nil)

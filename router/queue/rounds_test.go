@@ -10,7 +10,7 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// sentLog is peers of which none schedules. It counts the messages to them.
+// sentLog is a set of peers of which none is the scheduler. It counts the messages sent to them.
 type sentLog struct {
 	mu   sync.Mutex
 	sent map[queuemsg.Op]int

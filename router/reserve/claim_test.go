@@ -16,7 +16,7 @@ import (
 	"kvca/state/ring"
 )
 
-// interruptedLoads runs a function once, between a request's walk and its reservation.
+// interruptedLoads runs a function once, between a request's block map lookup and its reservation.
 type interruptedLoads struct {
 	tables.Loads
 	interrupt func()
@@ -30,7 +30,7 @@ func (l *interruptedLoads) Reserve(ctx context.Context, o *ledger.Order) ledger.
 	return l.Loads.Reserve(ctx, o)
 }
 
-func TestCopyThatOvertakesOnLoneNodeSharesBackend(t *testing.T) {
+func TestOvertakingRequestWithTheSamePrefixSharesTheBackend(t *testing.T) {
 	blocks, err := blockmap.New(blockmap.Config{MaxBytes: blockmap.MinBytes, TTL: time.Minute})
 	if err != nil {
 		t.Fatal(err)
@@ -68,7 +68,7 @@ func TestCopyThatOvertakesOnLoneNodeSharesBackend(t *testing.T) {
 	}
 }
 
-// claimCounter is a cluster in which every claim is the first.
+// claimCounter is a fake cluster in which every claim on a prompt is the first one.
 type claimCounter struct {
 	tables.Loads
 	claims int
@@ -112,7 +112,7 @@ func newClaimRig(t *testing.T, cfg router.Config, cluster *claimCounter) (*route
 	return r, members, req
 }
 
-func TestCopyWaitsNoLongerThanMaxClaimTime(t *testing.T) {
+func TestDuplicatePromptWaitsNoLongerThanMaxClaimTime(t *testing.T) {
 	var now time.Duration
 	cfg := router.DefaultConfig()
 	cfg.Now = func() time.Duration { return now }

@@ -87,7 +87,7 @@ func TestBatchUsesThePrefillEngineBeforeItWaits(t *testing.T) {
 	}
 }
 
-func TestPrefillLegIsPendingUntilItIsClearlyLate(t *testing.T) {
+func TestPrefillRequestIsPendingUntilItIsClearlyLate(t *testing.T) {
 	g := newPair(t, fleet.Transfer{Group: "nixl"}, func(c *router.Config) { c.Split.Mode = reserve.SplitAlways })
 	g.SetMaxActive(fleet.AutoMaxActive)
 	req := routertest.OfPriority(room.Last, routertest.Text(1, 20_000)) // 0.5 s at the assumed speed
@@ -137,8 +137,8 @@ func TestRequestThatFillsTheMemoryUsesAFreePrefillEngine(t *testing.T) {
 	}
 }
 
-// All decode engines share the prefill engine's queue, so it costs more than its own length. By its length alone,
-// the prompt would be split from 14 answers on.
+// All decode engines share the prefill engine's queue, so joining it costs more than the wait
+// alone. By the wait alone, the prompt would be split once the decode engine runs 14 responses.
 func TestSplitJoinsAPrefillQueueOnlyForAClearGain(t *testing.T) {
 	g := newPair(t, fleet.Transfer{Group: "nixl"}, nil)
 	g.Members[1].SetBypass(100)
@@ -152,7 +152,7 @@ func TestSplitJoinsAPrefillQueueOnlyForAClearGain(t *testing.T) {
 	}
 }
 
-func TestEachLegHasItsOwnLoadAndBothLearn(t *testing.T) {
+func TestPrefillAndDecodeHaveTheirOwnLoadAndBothLearn(t *testing.T) {
 	g := newPair(t, fleet.Transfer{Group: "nixl"}, nil)
 	g.Members[1].SetBypass(30)
 	expect := func(prefill, decode ledger.Load) {
@@ -206,7 +206,8 @@ func (l busierAtOwner) Reserve(ctx context.Context, o *ledger.Order) ledger.Gran
 	return g
 }
 
-// The queue counts only the decode engines' slots, so nothing would limit such requests on a prefill engine.
+// The queue counts only the decode engines' slots, so nothing would limit such requests on a
+// prefill engine.
 func TestUnsplitRequestPrefersTheDecodeEngineOfAPair(t *testing.T) {
 	for _, standing := range []fleet.Standing{fleet.Available, fleet.Broken} {
 		g := newPair(t, fleet.Transfer{Group: "sglang", Required: true}, nil)
@@ -228,7 +229,7 @@ func TestUnsplitRequestPrefersTheDecodeEngineOfAPair(t *testing.T) {
 	}
 }
 
-func TestDecodeIsGivenBackWhenPrefillIsRefused(t *testing.T) {
+func TestDecodeIsReleasedWhenPrefillIsRejected(t *testing.T) {
 	g := routertest.NewOnLoads(t, 2, nil, func(l tables.Loads) tables.Loads { return busierAtOwner{l} })
 	g.Members[0].SetRole(fleet.RolePrefill, fleet.Transfer{Group: "nixl"})
 	g.Members[1].SetRole(fleet.RoleDecode, fleet.Transfer{Group: "nixl"})

@@ -12,13 +12,15 @@ import (
 	"kvca/state/cbr"
 )
 
-// auditedChat has a first turn of 4,100 tokens, an answer of 1,000 and a second question of 500. A token has 4 bytes.
+// auditedChat has a first turn of 4,100 tokens, an answer of 1,000 and a second question of 500. A
+// token has 4 bytes.
 type auditedChat struct {
 	*routertest.Rig
 	messages []string
 }
 
-// newAuditedChat returns a chat whose first turn has gone to the first of two backends, which cache 20,000 tokens.
+// newAuditedChat returns a chat whose first turn has gone to the first of two backends, which cache
+// 20,000 tokens.
 func newAuditedChat(t *testing.T) *auditedChat {
 	c := &auditedChat{Rig: routertest.New(t, 2, func(c *router.Config) { c.Cost.CrossZone = 1e6 })}
 	c.DescribeAll(fleet.Capacity{Tokens: fleet.Count(20_000, fleet.FromConfig), Layout: fleet.Layout{BlockTokens: 1}})
@@ -38,14 +40,14 @@ func (c *auditedChat) followUp() *query.Request {
 	return routertest.Request(cbr.FollowUp, c.messages...)
 }
 
-// account serves a request on a backend that reports so many cached tokens.
+// account serves a request on a backend that reports the given number of cached tokens.
 func (c *auditedChat) account(req *query.Request, backend int, cached int64) ticket.Account {
 	c.Clock += time.Second
 	req.Pin = c.Members[backend]
 	return answer(c.MustRoute(req), req.Bytes/4, cached)
 }
 
-// answer ends a request for which the engine reports those tokens.
+// answer ends a request with the given prompt and cached token counts from the engine.
 func answer(ticket *ticket.Ticket, prompt, cached int64) ticket.Account {
 	defer ticket.Close()
 	ticket.Begin()
@@ -53,7 +55,8 @@ func answer(ticket *ticket.Ticket, prompt, cached int64) ticket.Account {
 	return ticket.Account(prompt, cached, 0)
 }
 
-// fill lets the first backend compute over half of its cache, so that it may have evicted something.
+// fill lets the first backend compute over half of its cache, so that it may have evicted
+// something.
 func (c *auditedChat) fill() {
 	c.account(routertest.Request(cbr.Bootstrap, routertest.Text(int(c.Clock), 44_000)), 0, 0)
 }
@@ -63,7 +66,7 @@ func (c *auditedChat) pass(d time.Duration) {
 	c.Blocks.RemoveExpired(c.Clock, 1<<20)
 }
 
-func TestAccountNamesWhereThePreviousTurnWas(t *testing.T) {
+func TestAccountReportsWhereThePreviousTurnWas(t *testing.T) {
 	flood := func(c *auditedChat) { c.account(routertest.Request(cbr.Bootstrap, routertest.Text(9, 200_000)), 0, 0) }
 	restart := func(c *auditedChat) { c.Void(c.Members[0]) }
 	pause := func(c *auditedChat) { c.pass(time.Hour) }
@@ -117,8 +120,9 @@ func TestElsewhereIsBusyOnlyIfTheHolderHadRequests(t *testing.T) {
 	}
 }
 
-// A mirror is too small for tiny images, and too large for big ones. The turns that stay on their backend show that.
-func TestMissOnAnotherBackendGoesByWhatTheMirrorHasShown(t *testing.T) {
+// The mirror, the router's model of a cache, is too small for tiny images and too large for big
+// ones. Turns that stay on their backend reveal that.
+func TestMissOnAnotherBackendIsClassifiedByTheMirrorsTrackRecord(t *testing.T) {
 	flood := func(c *auditedChat) {
 		c.account(routertest.Request(cbr.Bootstrap, routertest.Text(int(c.Clock), 200_000)), 0, 0)
 	}
@@ -169,7 +173,7 @@ func TestAccountWithoutACountHasOnlyTheFollowUp(t *testing.T) {
 	}
 }
 
-func TestAnswerThatEnginesNeverCacheIsNew(t *testing.T) {
+func TestOutputThatEnginesNeverCacheCountsAsNew(t *testing.T) {
 	c := newAuditedChat(t)
 	if got := c.account(c.followUp(), 0, 4100); got.Missed() != 0 || got.New != 1500 {
 		t.Errorf("a hit up to the answer has %+v", got)
@@ -180,7 +184,7 @@ func TestAnswerThatEnginesNeverCacheIsNew(t *testing.T) {
 	}
 }
 
-func TestChangedPromptsAreNewAndNoMiss(t *testing.T) {
+func TestChangedPromptsAreNewAndNotAMiss(t *testing.T) {
 	c := newAuditedChat(t)
 	c.account(c.followUp(), 0, 5100)
 	c.messages = append(c.messages, "an answer", "a question")
@@ -197,7 +201,8 @@ func TestChangedPromptsAreNewAndNoMiss(t *testing.T) {
 	}
 }
 
-// Each case prepares the first of two backends, which have two slots each. A new user's chat then misses on the second one.
+// Each case prepares the first of two backends, which have two slots each. A new user's chat then
+// misses on the second one.
 func TestSharedPrefixIsElsewhereOnlyInAnIdleSlot(t *testing.T) {
 	system := routertest.Text(0, 8200)
 	serve := func(c *auditedChat, backend int) { c.account(routertest.NewChat(1, system).Next(), backend, 0) }

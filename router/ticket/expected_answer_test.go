@@ -11,13 +11,13 @@ import (
 	"kvca/state/cbr"
 )
 
-// expected is the expected length of the answer to a prompt of so many bytes.
+// expected returns the expected output length for a prompt of the given size.
 func expected(g *routertest.Rig, phase cbr.Phase, bytes int64) float64 {
 	tokens, _ := g.QueryOf(&query.Request{Phase: phase, Bytes: bytes}).ExpectedAnswer()
 	return tokens
 }
 
-func TestGreetingsSayNothingOfOtherAnswers(t *testing.T) {
+func TestShortGreetingsDoNotAffectOtherOutputEstimates(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	for range 200 {
 		g.Generate(routertest.Request(cbr.Bootstrap, "hello"), 2)
@@ -50,7 +50,7 @@ func TestApplicationsHaveTheirOwnAnswerLengths(t *testing.T) {
 
 func TestRunningStreamsRaiseTheExpectedLength(t *testing.T) {
 	g := routertest.New(t, 1, nil)
-	g.TeachAnswers(51) // in a second each
+	g.TeachAnswers(51) // each response takes a second
 	var streams []*ticket.Ticket
 	for i := range 40 {
 		streams = append(streams, g.Start(routertest.Request(cbr.Bootstrap, routertest.Text(i, 600)), nil))
@@ -66,9 +66,9 @@ func TestRunningStreamsRaiseTheExpectedLength(t *testing.T) {
 	}
 }
 
-func TestSamplesPartOnlyIfTheirAnswersAreLong(t *testing.T) {
+func TestSamplesSpreadOnlyIfTheirResponsesAreLong(t *testing.T) {
 	for name, c := range map[string]struct {
-		answer           int64 // that is known, or 0
+		answer           int64 // the known output length, or 0
 		samples, prompt  int
 		wantLastTogether bool
 	}{

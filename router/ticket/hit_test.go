@@ -11,7 +11,8 @@ import (
 	"kvca/state/cbr"
 )
 
-// verdictsOf serves a request, and returns the verdict on its first bytes as session admission gets it, and the account.
+// verdictsOf serves a request. It returns the verdict on the prompt's first bytes, as session
+// admission gets it, and the request's cache account.
 func (e usedEngine) verdictsOf(req *query.Request, cached, bytes int64) (fleet.Verdict, ticket.Account) {
 	e.Clock += time.Second
 	booked := e.MustRoute(req)
@@ -19,7 +20,8 @@ func (e usedEngine) verdictsOf(req *query.Request, cached, bytes int64) (fleet.V
 	return booked.AsAttempt().JudgeHit(bytes), account
 }
 
-// The engine finds only the common system text. It computes the six chats 30 times, which is twice its cache, but they take under a tenth of it.
+// The engine hits only the common system prompt. It computes the six chats 30 times, which is twice
+// its cache size, but the chats occupy under a tenth of the cache.
 func TestCacheWithRoomIsNeverCalledTooSmall(t *testing.T) {
 	const cacheTokens, systemTokens = 1_000_000, 2112
 	for name, layout := range map[string]fleet.Layout{"full attention": {BlockTokens: 16}, "checkpoints": {BlockTokens: 1056, Checkpoints: true}} {
@@ -50,7 +52,8 @@ func TestCacheWithRoomIsNeverCalledTooSmall(t *testing.T) {
 	}
 }
 
-// The cache holds 100,000 tokens. Each case runs between a chat's first turn and its second, which misses.
+// The cache holds 100,000 tokens. Each case runs between a chat's first turn and its second, which
+// misses.
 func TestMissIsAnEvictionIfTheCacheMayHaveFilledSinceTheLastTurn(t *testing.T) {
 	other := func(e usedEngine, bytes int, tokens int64) {
 		e.serve(routertest.Request(cbr.Bootstrap, routertest.Text(7, bytes)), tokens, 0)
@@ -83,7 +86,8 @@ func TestMissIsAnEvictionIfTheCacheMayHaveFilledSinceTheLastTurn(t *testing.T) {
 	}
 }
 
-// The block map has only the instructions that all turns share. Their stored histories take 60 % of the cache.
+// The block map has only the instructions that all turns share. Their stored histories take 60 % of
+// the cache.
 func TestStoredHistoriesMayFillTheCache(t *testing.T) {
 	e := usedEngine{routertest.New(t, 1, nil)}
 	e.DescribeAll(fleet.Capacity{Tokens: fleet.Count(100_000, fleet.FromConfig)})
@@ -131,8 +135,9 @@ func TestAdmissionAndAccountGetTheSameVerdict(t *testing.T) {
 	}
 }
 
-// The simulator calls no Account. The instructions are prose, and the records behind them are twice as dense.
-func TestDenseTextBehindAHitIsNoOverloadWithoutAnAccount(t *testing.T) {
+// The simulator never calls Account. The instructions are prose, and the records after them have
+// twice as many tokens per byte.
+func TestDenseTextAfterAHitIsNotOverloadWithoutAnAccount(t *testing.T) {
 	e := newUsedEngine(t, fleet.Layout{BlockTokens: 16})
 	for n := range 40 {
 		booked := e.Decoding(routertest.Request(cbr.Bootstrap, routertest.Text(1, 16_400), routertest.Text(100+n, 3000)))

@@ -8,7 +8,7 @@ import (
 	"kvca/state/ledger"
 )
 
-func TestLearningWaitsForTheAnswer(t *testing.T) {
+func TestBlocksAreLearnedOnlyOnceTheResponseBegins(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	failed := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(1, 2000)))
 	failed.Close()
@@ -32,7 +32,7 @@ func TestLearningWaitsForTheAnswer(t *testing.T) {
 	served.Close()
 }
 
-func TestRequestsThatSkipTheCacheTeachNothing(t *testing.T) {
+func TestNothingIsLearnedFromRequestsThatSkipTheCache(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	g.Serve(routertest.Request(cbr.Bootstrap, routertest.Text(1, 2000)))
 	before := g.Blocks.Stats().Locations

@@ -57,7 +57,7 @@ func question(n int) *query.Request {
 	return routertest.Request(cbr.Bootstrap, instructions, routertest.Text(100+n, 4000))
 }
 
-func TestDenseTextBehindAHitIsNoEviction(t *testing.T) {
+func TestDenseTextAfterAHitIsNotAnEviction(t *testing.T) {
 	for name, c := range map[string]struct {
 		recordTokens int64
 		isMedia      bool
@@ -81,7 +81,7 @@ func TestDenseTextBehindAHitIsNoEviction(t *testing.T) {
 	}
 }
 
-func TestDensityOfOnePrefixMeasuresAnother(t *testing.T) {
+func TestBytesPerTokenOfOnePrefixAppliesToAnother(t *testing.T) {
 	e := newUsedEngine(t, fleet.Layout{BlockTokens: 16})
 	other := func(n int) *query.Request {
 		return routertest.Request(cbr.Bootstrap, routertest.Text(2, 6000), routertest.Text(200+n, 4000))
@@ -105,8 +105,8 @@ func TestHitOnTheSystemTextAloneShowsThatTheDocumentIsMissed(t *testing.T) {
 	}
 }
 
-// A node that has just started does not know all that the engine has.
-func TestOneLongerHitMakesNoEvictions(t *testing.T) {
+// A node that has just started does not know everything that the engine has cached.
+func TestOneLongerHitDoesNotMakeLaterHitsEvictions(t *testing.T) {
 	e := newUsedEngine(t, fleet.Layout{BlockTokens: 16})
 	e.Clock += time.Minute
 	for n, cached := range []int64{0, 2400, 1200, 1200} {
@@ -116,7 +116,7 @@ func TestOneLongerHitMakesNoEvictions(t *testing.T) {
 	}
 }
 
-func TestMissEndsWithABlock(t *testing.T) {
+func TestMissIsRoundedDownToWholeBlocks(t *testing.T) {
 	first := []string{routertest.Text(1, 4000)}
 	second := append(first, "an answer", routertest.Text(2, 600))
 	for cached, missed := range map[int64]int64{528: 0, 0: 528} {
@@ -128,7 +128,7 @@ func TestMissEndsWithABlock(t *testing.T) {
 	}
 }
 
-func TestMissingCheckpointIsNoEviction(t *testing.T) {
+func TestMissingCheckpointIsNotAnEviction(t *testing.T) {
 	e := newUsedEngine(t, fleet.Layout{BlockTokens: 528, Checkpoints: true})
 	e.Clock += time.Minute
 	e.Members[0].SetUsage(1, 0) // so the cache may be full
@@ -140,7 +140,7 @@ func TestMissingCheckpointIsNoEviction(t *testing.T) {
 	}
 }
 
-func TestNewInstructionsBeforeAStoredHistoryAreNoEviction(t *testing.T) {
+func TestNewInstructionsBeforeAStoredHistoryAreNotAnEviction(t *testing.T) {
 	e := newUsedEngine(t, fleet.Layout{})
 	next := storedTurn(1 << 50)
 	next.HasNewHead = true
@@ -149,7 +149,7 @@ func TestNewInstructionsBeforeAStoredHistoryAreNoEviction(t *testing.T) {
 	}
 }
 
-func TestStoredHistoryWasSentBefore(t *testing.T) {
+func TestStoredHistoryCountsAsSentBefore(t *testing.T) {
 	for name, c := range map[string]struct {
 		previous                session.Key
 		prompt, cached, evicted int64

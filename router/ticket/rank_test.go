@@ -55,7 +55,7 @@ func TestFollowUpReachesTheRankOfItsLastTurn(t *testing.T) {
 	}
 }
 
-func TestNewWorkBehindOneSystemTextSpreadsOverTheRanks(t *testing.T) {
+func TestNewWorkWithOneSystemPromptSpreadsOverTheRanks(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, c := range map[string]struct {
 		phase       cbr.Phase
@@ -141,7 +141,7 @@ func TestRankCountsARequestUntilItsTicketCloses(t *testing.T) {
 	}
 }
 
-func TestStoredResponseGoesOnAtItsRank(t *testing.T) {
+func TestStoredResponseContinuesOnItsRank(t *testing.T) {
 	g := newRankRig(t, 4)
 	for i := range 20 {
 		first, want := g.BeginOnRank(routertest.Request(cbr.Bootstrap, routertest.Text(i, 2000)))

@@ -10,7 +10,7 @@ import (
 	"kvca/router/ticket"
 )
 
-func TestMissIsPutDownToTheTemplateOnlyWithoutEvidenceAgainstThat(t *testing.T) {
+func TestMissIsAttributedToTheTemplateOnlyWithoutCounterEvidence(t *testing.T) {
 	const size, system = 1 << 20, 4000
 	type turn struct{ lateSystem, endsLoop, hits, repeats bool }
 	moved := turn{lateSystem: true}
@@ -55,7 +55,7 @@ func TestMissIsPutDownToTheTemplateOnlyWithoutEvidenceAgainstThat(t *testing.T) 
 	}
 }
 
-func TestMissBehindAChoiceOfToolsIsARewriteUntilSuchATurnHits(t *testing.T) {
+func TestMissAfterAToolChoiceIsARewriteUntilSuchATurnHits(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	talk := routertest.NewChat(0, routertest.Text(0, 20_000))
 	g.Answer(talk.Next(), 16)
@@ -77,7 +77,7 @@ func TestMissBehindAChoiceOfToolsIsARewriteUntilSuchATurnHits(t *testing.T) {
 	}
 }
 
-func TestMissesAroundAFirstTurnThatForcesAToolAreChanged(t *testing.T) {
+func TestMissesAroundAFirstTurnThatForcesAToolCountAsChanged(t *testing.T) {
 	for _, isForced := range []bool{true, false} {
 		g := routertest.New(t, 1, nil)
 		system := routertest.Text(0, 20_000)

@@ -11,7 +11,8 @@ import (
 	"kvca/state/cbr"
 )
 
-// timed serves a new prompt on b, or by the policy for nil. The backend slow takes eight times as long as the others.
+// timed serves a new prompt on b, or on the policy's choice if b is nil. The backend slow takes
+// eight times as long as the others.
 func timed(g *routertest.Rig, work query.Work, b, slow *fleet.Backend) *fleet.Backend {
 	req := routertest.Request(cbr.Bootstrap, routertest.Text(g.Random.Int(), 9000))
 	req.Work = work
@@ -31,7 +32,7 @@ func timed(g *routertest.Rig, work query.Work, b, slow *fleet.Backend) *fleet.Ba
 	return ticket.Backend
 }
 
-// share is the part of 60 requests that b gets, one at a time.
+// share sends 60 requests one at a time, and returns the fraction that b gets.
 func share(g *routertest.Rig, work query.Work, b, slow *fleet.Backend) float64 {
 	got := 0.0
 	for range 60 {
@@ -85,7 +86,8 @@ func TestShortEmbeddingsShowOnlyABackendThatIsReallySlow(t *testing.T) {
 	}
 }
 
-// The time of an ordinary backend follows over hundreds of answers, and each backend's own over tens.
+// The estimate for an ordinary backend adapts over hundreds of responses, but each backend's own
+// estimate over tens.
 func TestAFleetThatSlowsDownHasNoSlowBackend(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	for i := range 200 {
@@ -113,7 +115,7 @@ func TestWeightOutranksALearnedSpeed(t *testing.T) {
 	}
 }
 
-func TestWaitingForRoomIsNoPrefill(t *testing.T) {
+func TestWaitingForCapacityIsNotPrefill(t *testing.T) {
 	for name, fill := range map[string]func(*routertest.Rig, *fleet.Backend){
 		"the metrics show it": func(_ *routertest.Rig, b *fleet.Backend) {
 			b.SetUsage(1, 2)
@@ -133,7 +135,8 @@ func TestWaitingForRoomIsNoPrefill(t *testing.T) {
 	}
 }
 
-// The first answers of a model come from one crowded backend, so nothing shows yet what a smaller batch saves.
+// The first answers of a model come from one crowded backend, so nothing shows yet what a smaller
+// batch saves.
 func TestEqualBackendsAreNotSlowAfterAnUnevenStart(t *testing.T) {
 	g := routertest.New(t, 2, nil)
 	for i, batch := range []int{12, 3} {

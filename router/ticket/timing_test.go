@@ -13,7 +13,7 @@ import (
 	"kvca/state/cbr"
 )
 
-// taught names the estimates of the model m that have left their defaults.
+// taught returns the names of the model m's estimates that differ from their defaults.
 func taught(g *routertest.Rig) (names []string) {
 	m, b := g.Fleet.Model("m"), g.Members[0]
 	_, knowsOutput := m.Answers.Mean()
@@ -80,7 +80,7 @@ func TestEstimatesLearnOnlyFromRequestsThatMeasureThem(t *testing.T) {
 	}
 }
 
-func TestUnstreamedNeighboursAreNoPrefillQueue(t *testing.T) {
+func TestConcurrentNonStreamingRequestsAreNotAPrefillQueue(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	whole := routertest.Request(cbr.Bootstrap, routertest.Text(1, 400_000))
 	whole.Unstreamed = true
@@ -95,7 +95,7 @@ func TestUnstreamedNeighboursAreNoPrefillQueue(t *testing.T) {
 	}
 }
 
-func TestUnstreamedAnswersTeachBothSpeeds(t *testing.T) {
+func TestBothSpeedsAreLearnedFromNonStreamingResponses(t *testing.T) {
 	const output = 101
 	for _, engine := range []struct{ base, perContext, perPrefill float64 }{{0.005, 1.2e-6, 150e-6}, {0.001, 8e-9, 2.5e-6}} {
 		g := routertest.New(t, 1, nil)
@@ -123,8 +123,9 @@ func TestUnstreamedAnswersTeachBothSpeeds(t *testing.T) {
 	}
 }
 
-// The engine has three quarters of what the gateway takes for new text, as after a restart of the gateway.
-func TestCachedTokensOfUnstreamedAnswersAreNoPrefill(t *testing.T) {
+// The engine has cached three quarters of what the gateway considers new text, as after a restart
+// of the gateway.
+func TestCachedTokensOfNonStreamingResponsesAreNotPrefill(t *testing.T) {
 	const output, rate, step = 101, 20_000, 5 * time.Millisecond
 	for _, together := range []int{1, 2} {
 		g := routertest.New(t, 1, nil)
@@ -144,15 +145,17 @@ func TestCachedTokensOfUnstreamedAnswersAreNoPrefill(t *testing.T) {
 				ticket.Close()
 			}
 		}
-		// The second of two requests also waits for the first one's prefill, which makes the engine seem slower.
+		// The second of two requests also waits for the first one's prefill, which makes the engine
+		// seem slower.
 		if speed := g.Fleet.Model("m").PrefillSpeed(); speed.Value > 1.15*rate || speed.Value < 0.85*rate/float64(together) {
 			t.Errorf("%d at a time: learned a prefill speed of %v, want %d", together, speed, rate)
 		}
 	}
 }
 
-// The engine computes one prompt after the other, so the first answers of a burst end before most of its prefill.
-func TestBurstOfUnstreamedAnswersTeachesNoFalseSpeed(t *testing.T) {
+// The engine computes one prompt after the other, so the first answers of a burst end before most
+// of its prefill.
+func TestBurstOfNonStreamingResponsesGivesNoFalseSpeed(t *testing.T) {
 	const output, rate, decoding = 129, 480_000, 100 * time.Millisecond
 	g := routertest.New(t, 1, nil)
 	seeds := 0
@@ -181,7 +184,7 @@ func TestBurstOfUnstreamedAnswersTeachesNoFalseSpeed(t *testing.T) {
 	}
 }
 
-func TestCapacityShowsWhatAnswersHaveTaught(t *testing.T) {
+func TestCapacityShowsWhatWasLearnedFromResponses(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	if c := g.Capacity(g.Members[0], "m"); c.AnswerTokens != fleet.Count(300, fleet.FromDefault) || c.ContextPerPrefill != fleet.Count(1000, fleet.FromDefault) {
 		t.Errorf("at first %+v and %+v", c.AnswerTokens, c.ContextPerPrefill)
@@ -197,7 +200,7 @@ func TestCapacityShowsWhatAnswersHaveTaught(t *testing.T) {
 	}
 }
 
-func TestAnswersThatWaitedTeachNoStepTime(t *testing.T) {
+func TestStepTimeIsNotLearnedFromResponsesThatWaited(t *testing.T) {
 	for name, prepare := range map[string]func(*fleet.Backend){
 		"for a slot": func(b *fleet.Backend) { b.Describe(fleet.Capacity{Slots: fleet.Count(2, fleet.FromEngine)}) },
 		"for room":   func(b *fleet.Backend) { b.SetUsage(1, 2) },
@@ -227,7 +230,7 @@ func TestLowLimitsShortenOnlyTheirOwnAnswers(t *testing.T) {
 	}
 }
 
-func TestHiddenTokensTeachNoStepTime(t *testing.T) {
+func TestStepTimeIsNotLearnedFromHiddenTokens(t *testing.T) {
 	for perToken, want := range map[time.Duration]bool{0: false, 500 * time.Millisecond: false, 20 * time.Millisecond: true} {
 		g := routertest.New(t, 1, nil)
 		booked := g.Decoding(routertest.Request(cbr.Bootstrap, routertest.Text(1, 4000)))
@@ -241,7 +244,7 @@ func TestHiddenTokensTeachNoStepTime(t *testing.T) {
 	}
 }
 
-func TestFirstOutputTeachesPrefillUnlessSilentTokensTookMostOfItsTime(t *testing.T) {
+func TestPrefillIsLearnedFromFirstOutputUnlessHiddenTokensDominate(t *testing.T) {
 	for _, c := range []struct {
 		tokens   int64
 		perToken time.Duration
@@ -261,7 +264,7 @@ func TestFirstOutputTeachesPrefillUnlessSilentTokensTookMostOfItsTime(t *testing
 	}
 }
 
-func TestSlowStartTeachesNoStepTime(t *testing.T) {
+func TestStepTimeIsNotLearnedDuringSlowStart(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	g.Members[0].SetSpeed(0.1)
 	ticket := g.MustRoute(routertest.Request(cbr.Bootstrap, routertest.Text(1, 4000)))
@@ -301,8 +304,9 @@ func TestPromptsThatWereNearlyDoneRaiseNoPrefillSpeed(t *testing.T) {
 	}
 }
 
-// An agent's first turn has 16,000 bytes, and its next request ends with a question of 8,000. The engine holds more or less than is believed.
-func TestPrefillSpeedIsOfWhatTheEngineHasComputed(t *testing.T) {
+// An agent's first turn has 16,000 bytes, and its next request ends with a question of 8,000. The
+// engine has more or less cached than the router expects.
+func TestPrefillSpeedUsesWhatTheEngineActuallyComputed(t *testing.T) {
 	const bytesPerSecond = 40_000
 	first, question := routertest.Text(1, 16_000), routertest.Text(3, 8000)
 	followUp := func(answerBytes int) *query.Request {
@@ -353,7 +357,8 @@ func TestPrefillSpeedIsOfWhatTheEngineHasComputed(t *testing.T) {
 	}
 }
 
-// Without a pace, a short prompt's wait inside an engine would count as its prefill.
+// Without a default prefill speed, a short prompt's wait inside an engine would count as its
+// prefill.
 func TestUsualPaceBoundsAPromptBeforeAnyAnswer(t *testing.T) {
 	g := routertest.New(t, 1, nil)
 	pace := g.Decoding(routertest.Request(cbr.Bootstrap, routertest.Text(1, 40))).UsualPace()

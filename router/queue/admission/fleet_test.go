@@ -12,7 +12,8 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// fakeFleet has a scheduler, and engines whose keys are letters. A pool's name lists its engines, such as "ab".
+// fakeFleet has a scheduler, and engines whose keys are letters. A pool's name lists its engines,
+// such as "ab".
 type fakeFleet struct {
 	t         *testing.T
 	scheduler *Scheduler
@@ -25,10 +26,11 @@ type fakeFleet struct {
 	unreserved string
 }
 
-// usable is the memory of an engine that the last priority may fill. 250 more are headroom.
+// usable is the memory of an engine that the lowest priority may fill. Another 250 are headroom.
 const usable = 1000
 
-// newFleet has the engines a, b and so on. Each runs one request, and has so much usable memory free.
+// newFleet returns a fleet with the engines a, b and so on. Each runs one request, and has the
+// given amount of usable memory free.
 func newFleet(t *testing.T, free ...int64) *fakeFleet {
 	f := &fakeFleet{t: t, now: time.Unix(1e9, 0), engines: make(map[rune]*Engine)}
 	f.scheduler = NewScheduler(f, time.Hour)
@@ -59,7 +61,7 @@ func (f *fakeFleet) ReserveScope(pool string) string { return pool }
 func (f *fakeFleet) setFree(key rune, free int64) { f.engines[key].Prompts = usable - free }
 func (f *fakeFleet) advance(d time.Duration)      { f.now = f.now.Add(d) }
 
-// add lets a request of the last priority wait behind those that were added before.
+// add queues a request of the lowest priority after those added before.
 func (f *fakeFleet) add(name, pool string, size int64, edits ...func(*Waiter)) *Waiter {
 	f.waiters++
 	w := &Waiter{
@@ -80,7 +82,8 @@ func withHome(key uint64, saves time.Duration) func(*Waiter) {
 
 func maySplit(w *Waiter) { w.Demand.MaySplit = true }
 
-// expect schedules, and compares the admitted waiters and their engines with a text such as "first:ab second:b".
+// expect schedules, and compares the admitted waiters and their engines with a text such as
+// "first:ab second:b".
 func (f *fakeFleet) expect(want string) []Admission {
 	f.t.Helper()
 	admitted := f.scheduler.Schedule("group", f.now, nil)

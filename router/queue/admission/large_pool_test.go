@@ -14,7 +14,7 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// largeFleet is a fakeFleet with a ChangeLog. Its pool all has every engine.
+// largeFleet is a fakeFleet with a ChangeLog. all is the pool with every engine.
 type largeFleet struct {
 	*fakeFleet
 	all     string
@@ -22,7 +22,7 @@ type largeFleet struct {
 	isLost  bool
 }
 
-// newLargeFleet has so many engines, all without room for the last priority.
+// newLargeFleet returns the given number of engines, all without capacity for the lowest priority.
 func newLargeFleet(t *testing.T, engines int) *largeFleet {
 	f := &largeFleet{fakeFleet: newFleet(t, make([]int64, engines)...)}
 	f.scheduler.Fleet = f
@@ -81,7 +81,7 @@ func TestWorkForAnAdmissionIsTheSameInAnyLargePool(t *testing.T) {
 	}
 }
 
-func TestGrantInALargePoolHasTheHomesAndTheRoomiestEngines(t *testing.T) {
+func TestGrantInALargePoolHasTheHomesAndTheEmptiestEngines(t *testing.T) {
 	f := newLargeFleet(t, 40)
 	for i := range 26 {
 		f.free('a'+rune(i), int64(100+i))
@@ -90,7 +90,7 @@ func TestGrantInALargePoolHasTheHomesAndTheRoomiestEngines(t *testing.T) {
 	f.expect("one:cstuvwxyz")
 }
 
-func TestRoomThatNoLoadShowsIsFoundSoon(t *testing.T) {
+func TestCapacityMissingFromTheChangeLogIsFoundSoon(t *testing.T) {
 	for name, reveal := range map[string]func(*largeFleet){
 		"with time":           func(f *largeFleet) { f.advance(maxReadingAge) },
 		"if the log has gaps": func(f *largeFleet) { f.isLost = true },
@@ -107,13 +107,13 @@ func TestRoomThatNoLoadShowsIsFoundSoon(t *testing.T) {
 	}
 }
 
-func TestGrantThatIsNotUsedGivesItsRoomBackInALargePool(t *testing.T) {
+func TestUnusedGrantReleasesItsCapacityInALargePool(t *testing.T) {
 	f := newLargeFleet(t, 40)
 	f.free('k', 100)
 	f.add("one", "*", 100)
 	f.add("two", "*", 100)
 	a := f.expect("one:k")[0]
-	f.free('k', 100) // a new reading must keep the claim
+	f.free('k', 100) // a new reading must not drop the pending grant
 	f.expect("")
 	f.scheduler.Pending.Settle(a.ID)
 	f.expect("two:k")
@@ -139,7 +139,7 @@ func TestEarlierWaiterOfAnotherTenantGetsTheHomeOfAParkedOne(t *testing.T) {
 	f.expect("")
 	f.add("due", "*", 300, ofTenant("other"))
 	f.add("large", "*", 250, withHome('k', time.Minute))
-	for _, free := range []int64{100, 200} { // the parked one fits, but must not keep the larger one out for good
+	for _, free := range []int64{100, 200} { // the parked waiter fits, but must not starve the larger one
 		f.free('k', free)
 		f.expect("")
 	}
@@ -256,7 +256,7 @@ func TestReservedEnginesHideNoOthersInALargePool(t *testing.T) {
 	f.expect("one:z")
 }
 
-func TestSlotsOfTheHeadroomAreLentByTheSpareOnesOfAWholeLargePool(t *testing.T) {
+func TestHeadroomSlotsAreLentOnlyIfTheWholePoolHasSpareOnes(t *testing.T) {
 	for overdrawn, want := range map[int]int{0: 1, 25: 0} {
 		f := newLargeFleet(t, 40)
 		for key, e := range f.engines {

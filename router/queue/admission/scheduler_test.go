@@ -48,7 +48,7 @@ func TestScheduleReadsAPoolOnce(t *testing.T) {
 	}
 }
 
-func TestNumberCountsOnlyOwnAndForeignRequests(t *testing.T) {
+func TestNumericLimitCountsOnlyOwnAndForeignRequests(t *testing.T) {
 	f := newFleet(t, 0)
 	f.engines['a'] = &Engine{Key: 'a', HasSlotsOnly: true, Requests: 1, Engine: room.Engine{Slots: 4, Foreign: 1}}
 	for _, name := range []string{"one", "two", "three"} {
@@ -229,7 +229,7 @@ func TestLargeWaiterBlocksAPrefillEngineToo(t *testing.T) {
 	f.expect("")
 }
 
-func TestWholeEngineServesWithoutAPrefillEngine(t *testing.T) {
+func TestUnsplitEngineServesWithoutAPrefillEngine(t *testing.T) {
 	f := newFleet(t, 900, 150)
 	f.engines['b'].Role = Prefill
 	f.add("unsplit", "ab", 100)
@@ -250,7 +250,7 @@ func TestEngineIsLeftOutIfAllItsRoomIsReserved(t *testing.T) {
 	}
 }
 
-func TestWaitersWithoutDemandGoByTheirCount(t *testing.T) {
+func TestWaitersWithoutADemandAreAdmittedByCount(t *testing.T) {
 	f := newFleet(t)
 	for _, name := range []string{"one", "two", "three"} {
 		f.add(name, "places", 0, func(w *Waiter) {
@@ -270,8 +270,9 @@ func TestWaiterForAHomeBlocksItAndThenGetsOnlyIt(t *testing.T) {
 	f.expect("follow-up:a")
 }
 
-func TestWaitForAHomeBesideIdleRoomEnds(t *testing.T) {
-	// It ends after what the home saves, or after half of the time that is left.
+func TestWaitForAHomeEndsIfAnotherEngineIsIdle(t *testing.T) {
+	// A home is an engine that has the prompt cached. The wait for it ends after the time that the
+	// home saves, or after half of the request's remaining time.
 	for left, longest := range map[time.Duration]time.Duration{time.Hour: 5 * time.Second, 4 * time.Second: 2 * time.Second} {
 		f := newFleet(t, 0, 900)
 		f.add("follow-up", "ab", 300, withHome('a', 5*time.Second), func(w *Waiter) { w.GivesUp = f.now.Add(left) })
@@ -317,7 +318,7 @@ func TestSecondHomeWithRoomSavesTheWait(t *testing.T) {
 	f.expect("follow-up:b")
 }
 
-func TestGrantAloneNamesAHomeThatIsWorthTheWait(t *testing.T) {
+func TestGrantAloneReturnsAHomeThatIsWorthTheWait(t *testing.T) {
 	for saves, isWorth := range map[time.Duration]bool{time.Second / 2: false, 2 * time.Second: true} {
 		engines, _ := newFleet(t, 0, 900).AppendEngines(nil, "ab")
 		d := &Demand{Need: room.Need{Prompt: 100, Priority: room.Last}, Homes: []queuemsg.Home{{Key: 'a', Saves: saves}}}
@@ -345,7 +346,7 @@ func TestLoneTenantsAgentsMayQueueAnywhereWhileAnEngineHasRoom(t *testing.T) {
 	}
 }
 
-func TestOnlyALoneTenantsCachedAgentGoesOnInAFullFleet(t *testing.T) {
+func TestOnlyASingleTenantsCachedAgentIsAdmittedToAFullFleet(t *testing.T) {
 	for _, c := range []struct {
 		priority room.Priority
 		prefill  int64
@@ -360,7 +361,8 @@ func TestOnlyALoneTenantsCachedAgentGoesOnInAFullFleet(t *testing.T) {
 	}
 }
 
-// The longest wait is an hour. A newcomer leaves the queue of an overfilled engine, and then an agent's cached turn arrives.
+// The longest wait is an hour. A newcomer leaves the queue of an overfilled engine, and then an
+// agent's cached turn arrives.
 func TestCachedAgentsNeedRoomForAWhileAfterAnOldWaiterHasLeft(t *testing.T) {
 	for name, c := range map[string]struct {
 		waited, since time.Duration

@@ -18,7 +18,7 @@ var (
 	chat       = Size{PromptTokens: 300, Responses: 1, Streams: true}
 )
 
-// nodes are trackers that hear each other's reports. They share one group of engines.
+// nodes are trackers that receive each other's reports. They share one group of engines.
 type nodes struct {
 	trackers []*Tracker
 	engines  Engines
@@ -55,7 +55,8 @@ func (n *nodes) chat(who Identity, tokens int64, perToken time.Duration) {
 	r.Learn(&Outcome{ComputedTokens: 300, OutputTokens: tokens, Writing: perToken * time.Duration(tokens-1)}, n.now)
 }
 
-// pass lets all nodes judge once a second, and returns for how many seconds the first found a contest.
+// pass evaluates all nodes once a second, and returns for how many seconds the first node found
+// users competing.
 func (n *nodes) pass(seconds int) (contested int) {
 	for range seconds {
 		n.now = n.now.Add(ReportInterval)
@@ -98,7 +99,7 @@ func (n *nodes) expect(t *testing.T, who Identity, want room.Priority) {
 }
 
 func TestScriptYieldsOnAllNodesUntilTheChatsEnd(t *testing.T) {
-	for _, count := range []int{1, 3, 10} { // no node of ten sees many requests
+	for _, count := range []int{1, 3, 10} { // with ten nodes, none sees many requests
 		n := newNodes(count)
 		n.start(ann, longPrompt, 40)
 		n.pass(3)
@@ -111,12 +112,12 @@ func TestScriptYieldsOnAllNodesUntilTheChatsEnd(t *testing.T) {
 	}
 }
 
-func TestRankOfTwoUsers(t *testing.T) {
+func TestPriorityBetweenTwoUsers(t *testing.T) {
 	for name, c := range map[string]struct {
 		other    Identity
 		size     Size
 		requests int
-		want     room.Priority // of ann, who has 40 long prompts open
+		want     room.Priority // for ann, who has 40 long prompts open
 	}{
 		"an equal job":             {bob, longStream, 40, uncontested},
 		"a third of the job":       {bob, longStream, 13, uncontested},
@@ -165,10 +166,10 @@ func TestSubagentsDoNotYieldWhileTheyAreASmallPartOfTheLoad(t *testing.T) {
 	n.expect(t, ann, uncontested)
 }
 
-func TestMonitorIsProtectedOnceAndAPersonAlways(t *testing.T) {
+func TestMonitoringProbeIsProtectedOnceAndAPersonAlways(t *testing.T) {
 	for _, c := range []struct {
 		tokens      int64
-		least, most int // seconds of 300
+		least, most int // contested seconds, out of 300
 	}{{60, 1, 15}, {400, 290, 300}} {
 		for _, count := range []int{1, 3} {
 			n, contested := newNodes(count), 0
@@ -205,7 +206,7 @@ func TestAChatThatTheScriptSlowsDownStillCounts(t *testing.T) {
 	}
 }
 
-func TestCallsWithACachedPromptAreNoHeavyLoad(t *testing.T) {
+func TestCallsWithACachedPromptAreNotHeavyLoad(t *testing.T) {
 	n := newNodes(1)
 	call := Size{PromptTokens: 8000, Responses: 1, MaxOutputTokens: 1}
 	first := n.start(ann, call, 1)[0]
@@ -218,7 +219,7 @@ func TestCallsWithACachedPromptAreNoHeavyLoad(t *testing.T) {
 	}
 }
 
-func TestFinishedJobIsNoLightUser(t *testing.T) {
+func TestFinishedJobIsNotALightUser(t *testing.T) {
 	n := newNodes(1)
 	n.start(ann, longPrompt, 200)
 	job := n.start(bob, longStream, 100)

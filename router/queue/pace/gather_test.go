@@ -10,7 +10,7 @@ func TestStreamsGatherOnAsFewEnginesAsTheyNeed(t *testing.T) {
 	for name, c := range map[string]struct {
 		own       Load // on engine 5
 		stream    Stream
-		withBatch int // of eight engines
+		withBatch int // how many of the eight engines run a batch
 		want      []int
 	}{
 		"no batch":               {want: []int{0, 1, 2, 3, 4, 5, 6, 7}},
@@ -42,7 +42,7 @@ func TestStreamsGatherOnAsFewEnginesAsTheyNeed(t *testing.T) {
 	}
 }
 
-func TestEnginesThatKeepConversationsAreGivenBack(t *testing.T) {
+func TestEnginesThatOnlyCacheConversationsAreReleased(t *testing.T) {
 	all := make([]Candidate, 8)
 	for i := range all {
 		all[i].State = &State{KeepsCache: i < 2}
@@ -65,7 +65,7 @@ func TestPausesFollowHitsAndMissesUntilConversationsStop(t *testing.T) {
 	}
 }
 
-func TestStreamsOfAQuickModelGatherUpToTheLeastGoal(t *testing.T) {
+func TestStreamsOfAFastModelGatherUpToTheMinimumGoal(t *testing.T) {
 	for idle, want := range map[float64]int{0.005: 1, 0.03: 2} {
 		s := State{IdleStep: idle}
 		s.Loads[0].Steps = 0.5

@@ -15,7 +15,7 @@ func TestWorkOnOneRankLimitsTheOthersUntilItLeaves(t *testing.T) {
 	r.prompt = 0
 	r.run(time.Minute)
 	var other ledger.Work
-	other.ByPriority[2].Prefill = 1 << 30 // from before it joins
+	other.ByPriority[2].Prefill = 1 << 30 // a total from before the rank joins
 	if limit := r.Limit(otherKey, &r.engine, &other, r.now); limit.Prefill <= 0 || limit.Sequences <= 0 {
 		t.Fatalf("a rank that joins has the limit %+v, want some room", limit)
 	}
@@ -30,7 +30,7 @@ func TestWorkOnOneRankLimitsTheOthersUntilItLeaves(t *testing.T) {
 	}
 }
 
-func TestRanksTakeOneReadingInARoundWhicheverAreLeft(t *testing.T) {
+func TestRanksTakeOneReadingPerRoundAsRanksLeave(t *testing.T) {
 	r := newRig(0)
 	readings := 0
 	for _, key := range []uint64{1, 2, 3, 1, 2, 3, 2, 3, 2, 3} {
@@ -47,7 +47,8 @@ func TestRanksTakeOneReadingInARoundWhicheverAreLeft(t *testing.T) {
 }
 
 func TestShortChatsFillAHybridByTheirStates(t *testing.T) {
-	// Ten chats of 300 bytes run beside ten prompts of 2,700. Each sequence has a state of 3,000.
+	// Ten chats of 300 bytes run together with ten prompts of 2,700 bytes. Each sequence has a
+	// state of 3,000 bytes.
 	e := engineOf(&room.Engine{Memory: 100_000, Overhead: 3000, Prompts: 90_000, Sequences: 20})
 	if got := e.fillOf(0.1, 0.5, 30_000); math.Abs(got-0.33) > 0.001 {
 		t.Errorf("the chats fill %.3f of the memory, want 0.33", got)

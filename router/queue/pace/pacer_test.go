@@ -10,7 +10,8 @@ import (
 	"kvca/state/ledger"
 )
 
-// rig is an engine with one stream, beside a batch that takes all prefill that it may.
+// rig simulates an engine with one stream, and a batch that uses all the prefill that the pacer
+// allows.
 type rig struct {
 	Lockstep
 	engine room.Engine
@@ -19,13 +20,13 @@ type rig struct {
 	now    time.Duration
 	events int64
 
-	step                   time.Duration                   // of an idle engine
-	growth                 func(sequences float64) float64 // in idle steps; may be nil
-	shown                  func(tokens int64) int64        // how many of them the stream's events have had; nil for all
-	ownDuty                float64                         // of the stream's priority
+	step                   time.Duration                   // the step time of an idle engine
+	growth                 func(sequences float64) float64 // extra step time, in idle steps; may be nil
+	shown                  func(tokens int64) int64        // tokens that events have carried; nil for all
+	ownDuty                float64                         // prefill duty of the stream's priority
 	prompt, chunk, pending int64
-	answer                 int   // the steps for which a request of the batch runs
-	running                []int // the steps that each has left
+	answer                 int   // steps that a batch request runs for
+	running                []int // steps left for each batch request
 	batchSeconds           float64
 }
 
@@ -35,7 +36,7 @@ func denseGrowth(sequences float64) float64 { return sequences / 60 }
 
 func everyTwenty(tokens int64) int64 { return tokens - tokens%20 }
 
-// heldToolCalls hides 70 of each 100 tokens until all are written.
+// heldToolCalls holds back 70 of every 100 tokens until all 100 are generated.
 func heldToolCalls(tokens int64) int64 { return tokens - max(tokens%100-30, 0) }
 
 const trueSpeed = 40_000
@@ -101,7 +102,8 @@ func (r *rig) writeAnswers() {
 	batch.Contexts = batch.Sequences * r.prompt
 }
 
-// withLongAnswers gives the batch short prompts, and enough steps for hundreds of its requests to run at once.
+// withLongAnswers gives the batch short prompts, and enough steps for hundreds of its requests to
+// run at once.
 func (r *rig) withLongAnswers(growth func(float64) float64) *rig {
 	r.growth = growth
 	r.prompt = 100
@@ -109,7 +111,7 @@ func (r *rig) withLongAnswers(growth func(float64) float64) *rig {
 	return r
 }
 
-// setStreams gives the stream's priority so many sequences, of which one is timed.
+// setStreams sets the number of sequences of the stream's priority. Only one of them is timed.
 func (r *rig) setStreams(sequences int64) {
 	own := &r.work.ByPriority[0]
 	own.Sequences = sequences
@@ -117,7 +119,7 @@ func (r *rig) setStreams(sequences int64) {
 	own.Streams = min(sequences, 1)
 }
 
-// run returns the milliseconds of a token, and the batch's part of the time.
+// run simulates d, and returns the milliseconds per token and the batch's fraction of the time.
 func (r *rig) run(d time.Duration) (ms, batch float64) {
 	events := r.events
 	r.batchSeconds = 0
@@ -205,7 +207,7 @@ func TestTimerLeavesOutStallsAndTheLastEvent(t *testing.T) {
 	}
 }
 
-func TestTimerTellsOneStreamsSilenceFromAStall(t *testing.T) {
+func TestTimerDistinguishesOneStreamsSilenceFromAStall(t *testing.T) {
 	for name, c := range map[string]struct {
 		tokens                        float64
 		beats, wantTokens, wantMillis int64
@@ -273,7 +275,7 @@ func TestStreamsThatMissTheirGoalByThemselvesStarveNoBatch(t *testing.T) {
 	}
 }
 
-func TestGoalThatTurnsGenerousEndsAllLimits(t *testing.T) {
+func TestGoalThatBecomesGenerousEndsAllLimits(t *testing.T) {
 	r := newRig(80 * time.Millisecond)
 	r.work.ByPriority[0].Pause = time.Minute
 	r.run(time.Minute)
@@ -283,7 +285,7 @@ func TestGoalThatTurnsGenerousEndsAllLimits(t *testing.T) {
 	}
 }
 
-func TestBatchThatBeginsBesideRareEventsDoesNotFloodTheEngine(t *testing.T) {
+func TestBatchThatBeginsDuringRareEventsDoesNotFloodTheEngine(t *testing.T) {
 	r := newRig(0)
 	r.engine.PrefillRate = trueSpeed
 	r.shown = everyTwenty
@@ -325,7 +327,7 @@ func TestGoalFollowsTheStreamsOwnLoad(t *testing.T) {
 	}
 }
 
-func TestBatchLeavesForTheIdleStepOnlyIfTheGoalDependsOnIt(t *testing.T) {
+func TestBatchIsDrainedToMeasureTheIdleStepOnlyIfTheGoalNeedsIt(t *testing.T) {
 	for goal, wantHeld := range map[time.Duration]bool{0: true, 60 * time.Millisecond: false} {
 		r := newRig(goal)
 		r.running = slices.Repeat([]int{math.MaxInt}, 20)
@@ -342,7 +344,7 @@ func TestBatchLeavesForTheIdleStepOnlyIfTheGoalDependsOnIt(t *testing.T) {
 func TestStreamThatFallsSilentDoesNotKeepTheBatchOut(t *testing.T) {
 	r := newRig(0)
 	r.running = slices.Repeat([]int{500}, 20)
-	r.run(10 * time.Second) // the idle step is still sought
+	r.run(10 * time.Second) // the pacer is still measuring the idle step
 	r.shown = func(int64) int64 { return 0 }
 	r.run(linger)
 	if _, batch := r.run(time.Minute); batch < 0.35 {
@@ -350,7 +352,7 @@ func TestStreamThatFallsSilentDoesNotKeepTheBatchOut(t *testing.T) {
 	}
 }
 
-func TestBeatsGrowOnlyWhileTokensFlow(t *testing.T) {
+func TestBeatsCounterGrowsOnlyWhileTokensFlow(t *testing.T) {
 	r := newRig(0)
 	r.run(10 * time.Second)
 	r.pacing()
@@ -362,7 +364,7 @@ func TestBeatsGrowOnlyWhileTokensFlow(t *testing.T) {
 	}
 }
 
-func TestLongStepIsPutDownToPromptsOnlyBesideFewSequences(t *testing.T) {
+func TestLongStepIsAttributedToPrefillOnlyWithFewSequences(t *testing.T) {
 	for lower, want := range map[float64]float64{1: 0.04, 50: 0.08} {
 		s := steps{kept: []step{{seconds: 0.08, own: 5, lower: lower}}}
 		if got := s.current(0.08, 0.5); got != want {
@@ -410,7 +412,7 @@ func TestStallsInsideLargeEventsAreNotTheStreamsOwnLoad(t *testing.T) {
 	}
 }
 
-func TestTimeAloneIsMeasuredAgainAfterAPeakOfStreams(t *testing.T) {
+func TestUnloadedTokenTimeIsMeasuredAgainAfterAPeakOfStreams(t *testing.T) {
 	r := newRig(0).withLongAnswers(expertsGrowth)
 	r.setStreams(48)
 	r.run(2 * time.Minute)

@@ -8,17 +8,18 @@ import (
 	"kvca/router/queue/room"
 )
 
-// newBusyRig has a batch that has had the engine to itself for a while. Its stream has just begun.
+// newBusyRig returns a rig whose batch has had the engine to itself for a while. Its stream has
+// just begun.
 func newBusyRig() *rig {
 	r := newRig(0)
-	r.engine.PrefillRate = 2.5 * trueSpeed // as far ahead as its search goes
+	r.engine.PrefillRate = 2.5 * trueSpeed // the most that the rate search overestimates
 	r.setStreams(0)
 	r.run(10 * time.Second)
 	r.setStreams(1)
 	return r
 }
 
-func TestFirstStreamBesideARunningBatchIsQuickFromItsStart(t *testing.T) {
+func TestFirstStreamDuringARunningBatchIsFastFromItsStart(t *testing.T) {
 	for name, shown := range map[string]func(int64) int64{"plain": nil, "20 tokens in an event": everyTwenty} {
 		r := newBusyRig()
 		r.shown = shown
@@ -54,7 +55,7 @@ func TestFirstStreamHoldsPromptsUnlessItsGoalIsGenerous(t *testing.T) {
 	}
 }
 
-func TestFirstStreamHoldsNoLightBatch(t *testing.T) {
+func TestFirstStreamDoesNotThrottleALightBatch(t *testing.T) {
 	r := newRig(0)
 	r.prompt = 10
 	r.setStreams(0)
@@ -100,7 +101,7 @@ func TestBatchYieldsAtOnceToThePromptsOfTheStreams(t *testing.T) {
 	}
 }
 
-func TestPromptsOfTheStreamsTakeNothingOfTheLeastDuty(t *testing.T) {
+func TestStreamsPromptsDoNotReduceTheBatchsMinimumDuty(t *testing.T) {
 	r := newBusyRig()
 	before := r.pacing().Prefill
 	r.work.ByPriority[0].Prefill += trueSpeed
@@ -115,7 +116,7 @@ func TestLongPromptsOfConversationsEarnTheBatchNoTime(t *testing.T) {
 		r.work.ByPriority[0].Pause = pause
 		mean := 0.0
 		for range 40 {
-			r.work.ByPriority[0].Prefill += 4 * trueSpeed // they alone replace the cache in 50 s
+			r.work.ByPriority[0].Prefill += 4 * trueSpeed // these prompts alone replace the cache in 50 s
 			_, batch := r.run(16 * time.Second)
 			mean += batch / 40
 		}
@@ -144,7 +145,7 @@ func TestAllowanceShrinksWhileTheRecentTokensMissTheGoal(t *testing.T) {
 	}
 }
 
-func TestUnevenStepsBesideFewPromptsLeaveTheProvenSpeed(t *testing.T) {
+func TestUnevenStepsWithFewPromptsDoNotLowerTheProvenSpeed(t *testing.T) {
 	r := newBusyRig()
 	r.prompt = 10
 	r.growth = func(float64) float64 { return 0.4 * float64(r.now/time.Second%4/3) }
@@ -156,7 +157,7 @@ func TestUnevenStepsBesideFewPromptsLeaveTheProvenSpeed(t *testing.T) {
 
 func TestSpeedRisesOnlyAsFarAsItIsSafe(t *testing.T) {
 	for name, c := range map[string]struct {
-		step   float64 // of a token that takes 1 s
+		step   float64 // the step time, for a token that takes 1 s
 		isHeld bool
 		want   float64
 	}{

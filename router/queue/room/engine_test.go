@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestFitsGoesByTheScarcestResource(t *testing.T) {
+func TestFitsDependsOnTheScarcestResource(t *testing.T) {
 	for name, c := range map[string]struct {
 		engine Engine
 		need   Need
@@ -45,7 +45,7 @@ func TestFitsGoesByTheScarcestResource(t *testing.T) {
 	}
 }
 
-func TestShareIsThatOfMemoryOrSlots(t *testing.T) {
+func TestShareIsMeasuredInMemoryOrSlots(t *testing.T) {
 	for want, e := range map[int]Engine{
 		Units / 5: {Memory: 25_600, Slots: 10}, Units / 2: {Memory: 25_600, Slots: 2}, Units / 200: {Slots: 200}, Units / 100: {}, Units: {Memory: 1},
 	} {
@@ -90,7 +90,7 @@ func TestWhoMayJoinAnyQueue(t *testing.T) {
 	for name, c := range map[string]struct {
 		need Need
 		edit func(*Engine)
-		// fits says that it needs no other engine to have room.
+		// fits means that the request is admitted even if no other engine has capacity.
 		queues, fits bool
 	}{
 		"a lone tenant's cached agent":  {need: Need{Priority: Alone, Prefill: 1, IsAgent: true}, queues: true, fits: true},
@@ -122,14 +122,14 @@ func TestWhoMayJoinAnyQueue(t *testing.T) {
 	}
 }
 
-func TestOnlyRequestsThatTheSpeedHoldsBackAreTimedByIt(t *testing.T) {
+func TestOnlyThrottledRequestsAreTimedAtTheThrottledRate(t *testing.T) {
 	e := Engine{PrefillRate: 4000, modelRate: 1000}
 	if batch, lone := e.PrefillTime(Last, 4000, 0), e.PrefillTime(Alone, 4000, 0); batch != time.Second || lone != 4*time.Second {
 		t.Errorf("a batch's prompt takes %v, and a lone tenant's %v", batch, lone)
 	}
 }
 
-func TestProvenRateLeavesOutTheLeadOfTheSearch(t *testing.T) {
+func TestProvenRateExcludesTheSearchsOvershoot(t *testing.T) {
 	for throughput, want := range map[float64]float64{0: 400, 700: 700, 2000: 1000} {
 		e := Engine{PrefillRate: 1000, throughput: throughput}
 		if got := e.ProvenRate(); got != want {

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// watched is an engine that is read once a second.
+// watched is an engine whose metrics the Learner reads once a second.
 type watched struct {
 	Learner
 	Engine
@@ -34,7 +34,7 @@ func (w *watched) room(n Need) int64 {
 
 const promptSize = 1000
 
-// sendUnstreamed books what the timers let through in a second.
+// sendUnstreamed sends as much non-streaming prefill as the rate allows in one second.
 func (w *watched) sendUnstreamed() int64 {
 	e := w.complete()
 	sent := max(int64(e.PrefillRate)-e.Prefill, 0)
@@ -104,7 +104,7 @@ func TestWavesOfABatchNeedNotRampUpAgain(t *testing.T) {
 	w.AddBooking(&Size{Priority: Last, BytesPerToken: 4, Forecast: Forecast{Seconds: seconds}}, 0, false)
 	var took int
 	for range 5 {
-		var started []int64 // in each second
+		var started []int64 // requests started in each second
 		for left := int64(requests); left > 0 || w.Sequences > 0; {
 			if len(started) >= seconds {
 				w.Sequences -= started[len(started)-seconds]
@@ -126,7 +126,7 @@ func TestWavesOfABatchNeedNotRampUpAgain(t *testing.T) {
 }
 
 // A chat that waits for its adapter is late on an engine that is nearly idle.
-func TestLateRequestCutsNoSpeedFarBelowTheMeasuredOne(t *testing.T) {
+func TestLateRequestDoesNotReduceTheRateFarBelowTheMeasuredOne(t *testing.T) {
 	for name, c := range map[string]struct {
 		booked            int64
 		isMeasured, isCut bool
@@ -149,7 +149,7 @@ func TestLateRequestCutsNoSpeedFarBelowTheMeasuredOne(t *testing.T) {
 	}
 }
 
-func TestQueueCutsNoSpeedIfItHasAnotherCause(t *testing.T) {
+func TestQueueWithAnotherCauseDoesNotReduceTheRate(t *testing.T) {
 	for name, c := range map[string]struct {
 		engine Engine
 		usage  float64
@@ -173,7 +173,8 @@ func TestQueueCutsNoSpeedIfItHasAnotherCause(t *testing.T) {
 
 func TestBoundOnPrefillWidensOnlyWhileTheEngineIsNotBusy(t *testing.T) {
 	w := watched{Engine: Engine{PrefillRate: promptSize}}
-	// A prompt has its first token after two seconds, up to so many a second.
+	// A prompt gets its first token after two seconds, and the engine completes at most most
+	// prompts a second.
 	promptsAfter := func(r Reading, most int64) int64 {
 		for range 25 {
 			w.Prefill = 0
@@ -194,11 +195,11 @@ func TestBoundOnPrefillWidensOnlyWhileTheEngineIsNotBusy(t *testing.T) {
 	}
 }
 
-func TestLowerPrioritiesFindUntoldSlotsAndStayBelowThem(t *testing.T) {
+func TestLowerPrioritiesFindUnreportedSlotsAndStayBelowThem(t *testing.T) {
 	w := watched{Engine: Engine{PrefillRate: 1e6}}
 	w.AddBooking(&Size{Priority: Last, BytesPerToken: 4, Forecast: Forecast{Seconds: 10}}, 0, false)
 	w.read(Reading{HasGauges: true})
-	for _, slots := range []int64{64, 200, 48} { // the engine is set up anew
+	for _, slots := range []int64{64, 200, 48} { // the engine is reconfigured
 		var full, used int64
 		for second := range 600 {
 			w.Sequences -= min(w.Sequences, slots) / 20
@@ -243,7 +244,7 @@ func TestBatchEntersAsFastAsItsRequestsEnd(t *testing.T) {
 	}
 }
 
-func TestOnlyAQueueForSlotsTeachesThem(t *testing.T) {
+func TestSlotsAreLearnedOnlyFromAQueueForSlots(t *testing.T) {
 	for name, c := range map[string]struct {
 		engine  Engine
 		reading Reading
@@ -285,7 +286,7 @@ func TestQueueBehindPendingPromptsShowsNoCeiling(t *testing.T) {
 	}
 }
 
-func TestQueueBesideStillCountersShowsACeilingOnlyOnceThePrefillMustBeOver(t *testing.T) {
+func TestQueueWithFrozenCountersShowsACeilingOnlyOnceThePrefillMustBeOver(t *testing.T) {
 	w := watched{Engine: Engine{PrefillRate: 1000, Sequences: 6, Prefill: 9500}}
 	for second := 1; second <= 10; second++ {
 		w.read(Reading{HasGauges: true, HasCounter: true, Running: 2, Waiting: 4})
@@ -320,7 +321,7 @@ func TestCeilingOutlastsBriefWaitsAndLostMetrics(t *testing.T) {
 	}
 }
 
-func TestSingleWaiterTeachesSlotsOnlyIfItStays(t *testing.T) {
+func TestSlotsAreLearnedFromASingleWaiterOnlyIfItStays(t *testing.T) {
 	w := watched{Engine: Engine{PrefillRate: 1e6, Sequences: 17}}
 	for _, want := range []int64{0, 16} {
 		for range 4 {
@@ -332,7 +333,7 @@ func TestSingleWaiterTeachesSlotsOnlyIfItStays(t *testing.T) {
 	}
 }
 
-func TestFailedProbeDoublesTheRest(t *testing.T) {
+func TestFailedProbeDoublesTheTimeToTheNext(t *testing.T) {
 	w := watched{Engine: Engine{PrefillRate: 1e6, Sequences: 80}}
 	for _, want := range []int{20, 40, 80, 120, 120} {
 		for range lastingReadings {
@@ -385,7 +386,8 @@ func TestGaugeCorrectsTheBookedMemory(t *testing.T) {
 		engine  Engine
 		usage   float64
 		waiting int64
-		// want is the used memory with prompts of 400 as at the reading, and wantLater with those of 600.
+		// want is the memory usage with prompts of 400, as at the time of the reading. wantLater is
+		// the usage with prompts of 600.
 		want, wantLater float64
 	}{
 		"no gauge":            {want: 0.4, wantLater: 0.6},
@@ -415,7 +417,8 @@ func TestShareIsOfTheScarceResource(t *testing.T) {
 	for name, c := range map[string]struct {
 		engine Engine
 		usage  float64
-		// want is how many times as much a request with ten times the prompt and twice the time pays.
+		// want is the relative charge for a request with ten times the prompt and twice the
+		// duration.
 		want float64
 	}{
 		"slots":   {engine: Engine{Sequences: 50}, want: 1},
@@ -471,7 +474,7 @@ func TestEqualAnswersPeakTogether(t *testing.T) {
 	}
 }
 
-func TestAnotherJobIsUnknownAgain(t *testing.T) {
+func TestOutputLengthOfANewJobIsUnknownAgain(t *testing.T) {
 	h := historyOf(10, 3, 3)
 	same, higherLimit, later := h.Expect(Last, 20, 0, 0), h.Expect(Last, 1000, 0, 0), h.Expect(Last, 10, 0, 2*jobPause)
 	if same.PeakTokens != 3 || higherLimit.PeakTokens != 1000 || later.PeakTokens != 10 {
@@ -479,7 +482,7 @@ func TestAnotherJobIsUnknownAgain(t *testing.T) {
 	}
 }
 
-func TestInheritedLoadTeachesNoSpeedAndNoRatio(t *testing.T) {
+func TestNoSpeedOrRatioIsLearnedFromInheritedLoad(t *testing.T) {
 	for _, isInherited := range []bool{false, true} {
 		var l Learner
 		if isInherited {

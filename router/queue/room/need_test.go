@@ -35,7 +35,7 @@ func TestRequestCostsWhatItsEngineTakes(t *testing.T) {
 func TestFewSmallPicturesLeaveRoomForLargerOnes(t *testing.T) {
 	for name, c := range map[string]struct {
 		hasMedia   bool
-		seen, want int64 // prompts of 1,000 tokens, and the tokens of the next
+		seen, want int64 // prompts of 1,000 tokens seen; expected tokens of the next
 	}{
 		"one picture":   {true, 1, 2000},
 		"four pictures": {true, 4, 1250},
@@ -53,14 +53,15 @@ func TestFewSmallPicturesLeaveRoomForLargerOnes(t *testing.T) {
 	}
 }
 
-// hybridLayout is that of the example in need.go. With one byte a token, memory and lengths read as tokens.
+// hybridLayout is the layout of the example in need.go. With one byte per token, memory and lengths
+// can be read as tokens.
 var hybridLayout = Layout{BlockTokens: 1000, StateTokens: 3000}
 
 func sizeOf(prompt Length) *Size {
 	return &Size{Length: prompt, Sequences: 1, BytesPerToken: 1, Priority: Last}
 }
 
-func TestMostlyCachedGoesByLengthWhateverTheMemory(t *testing.T) {
+func TestMostlyCachedDependsOnLengthAndNotOnMemory(t *testing.T) {
 	for name, c := range map[string]struct {
 		length, running Length
 		prefill         int64

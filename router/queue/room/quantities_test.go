@@ -15,11 +15,12 @@ var (
 	prefillFields = []string{"Prefill", "Length"}
 	// conversions are the functions that turn one quantity into the other.
 	conversions = []string{"pendingMemory"}
-	// foldersWithNeeds have the code that works with needs.
+	// foldersWithNeeds are the directories whose code uses Need.
 	foldersWithNeeds = []string{".", "../admission", "../pace", "../..", "../../*", "../../../proxy/request/waiting"}
 )
 
-// Need.Prompt is memory and Need.Prefill a length, but both are int64. This test stands in for the compiler.
+// Need.Prompt is memory and Need.Prefill is a length, but both are int64. This test checks what the
+// compiler cannot.
 func TestMemoryAndPrefillAreNeverComparedAddedOrAssigned(t *testing.T) {
 	for _, folder := range foldersWithNeeds {
 		paths, _ := filepath.Glob(folder + "/*.go")
@@ -51,7 +52,8 @@ func TestEachWayOfMixingIsFound(t *testing.T) {
 	}
 }
 
-// findMixes reads the file at path if source is nil.
+// findMixes returns the places that mix the two quantities. It reads the file at path if source is
+// nil.
 func findMixes(t *testing.T, path string, source any) (found []token.Position) {
 	files := token.NewFileSet()
 	file, err := parser.ParseFile(files, path, source, parser.SkipObjectResolution)
@@ -72,7 +74,7 @@ func findMixes(t *testing.T, path string, source any) (found []token.Position) {
 	return found
 }
 
-// likeOperands returns the parts of a node that must be of one quantity.
+// likeOperands returns the operands of a node that must be the same quantity.
 func likeOperands(node ast.Node) []ast.Expr {
 	switch n := node.(type) {
 	case *ast.BinaryExpr:
@@ -100,7 +102,8 @@ func keepsQuantity(call *ast.CallExpr) bool {
 	return isBuiltIn && slices.Contains([]string{"min", "max", "int64", "float64", "Length"}, name.Name)
 }
 
-// usesField reports whether one of the values is computed from one of the fields by arithmetic alone.
+// usesField reports whether one of the values is computed from one of the fields by arithmetic
+// alone.
 func usesField(values []ast.Expr, fields []string) bool {
 	return slices.ContainsFunc(values, func(value ast.Expr) bool {
 		switch v := ast.Unparen(value).(type) {

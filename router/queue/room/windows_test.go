@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// withFiveWindows has learned from an engine with five windows for each layer of full attention, which runs 10 long and 50 short prompts.
+// withFiveWindows returns a learner that has observed an engine with 10 long and 50 short prompts.
+// The model has five sliding-window layers for each full-attention layer.
 func withFiveWindows() *watched {
 	w := &watched{Engine: Engine{Memory: 1_000_000, HasWindows: true, PrefillRate: 1e9}}
 	for range 10 {

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestListBeyondNewBoundsDoesNotGrowButTakesAHigherPriority(t *testing.T) {
+func TestListOverNewLimitsDoesNotGrowButAcceptsAHigherPriority(t *testing.T) {
 	l, now := New(100, 100, time.Minute), time.Now()
 	add := func(class int) ([]*Entry, bool) {
 		return l.Add(&Entry{Class: class, Weight: 1, Bytes: 1, Since: now}, now)

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestAdmissionsInVainLetNoTenantTakeAllRoomThatBecomesFree(t *testing.T) {
+func TestUnusedAdmissionsLetNoTenantTakeAllFreedCapacity(t *testing.T) {
 	l, now := New(1000, 1, time.Hour), time.Unix(0, 0)
 	wait := func(tenant string) *Entry {
 		e := &Entry{Pool: "m", Group: "m", Tenant: tenant, Weight: 1, Units: 100, Timed: true, Since: now}
@@ -20,7 +20,7 @@ func TestAdmissionsInVainLetNoTenantTakeAllRoomThatBecomesFree(t *testing.T) {
 	now = now.Add(30 * time.Second)
 	l.AddHeld("m", "a", -4500, now)
 	l.AddHeld("m", "b", -3500, now)
-	for range 200 { // its node finds no room after all
+	for range 200 { // b is admitted, but its node then finds no capacity
 		l.Admit(wait("b"), now)
 		l.AddHeld("m", "b", -100, now)
 	}

@@ -12,7 +12,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// start is when the virtual time of these tests begins.
+// start is the time at which these tests' clocks begin.
 var start = time.Unix(1e9, 0)
 
 const manyWaiters = 16384
@@ -35,7 +35,7 @@ func (l *List) first(group string, now time.Time) *Entry {
 	return nil
 }
 
-// audit counts again what the list counts.
+// audit recomputes the list's counters, and compares them.
 func (l *List) audit() error {
 	waiting, bounded, bytes := 0, 0, int64(0)
 	var byClass [Classes]int
@@ -125,7 +125,7 @@ func (p *pool) audit() error {
 	return nil
 }
 
-// listModel drives an order with arbitrary calls beside a list of who waits.
+// listModel makes random calls on a List, and keeps a plain slice of the waiters for comparison.
 type listModel struct {
 	o       *List
 	now     time.Time
@@ -167,7 +167,7 @@ func (s *listModel) arrive(t *rapid.T) {
 	s.forget(out...)
 }
 
-// takeNext checks the rules of who is next.
+// takeNext admits the next waiter, and checks that the choice follows the ordering rules.
 func (s *listModel) takeNext(t *rapid.T) {
 	pool := rapid.SampledFrom([]string{"p", "q"}).Draw(t, "pool")
 	e := s.o.first(pool, s.now)
@@ -228,8 +228,8 @@ func (s *listModel) pass(t *rapid.T) {
 	s.forget(late...)
 }
 
-// Whatever happens, bounds hold, nobody is lost or served twice, only old requests pass
-// a lower class, and each end user's requests keep their order.
+// For any sequence of calls, the limits hold, no waiter is lost or served twice, only old requests
+// overtake a higher priority, and each end user's requests keep their order.
 func TestOrderKeepsItsRules(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := &listModel{o: New(rapid.IntRange(1, 12).Draw(t, "max"), 100, 30*time.Second), now: start}
@@ -247,8 +247,8 @@ func TestOrderKeepsItsRules(t *testing.T) {
 	})
 }
 
-// Without Timed, tenants that always have waiters get turns by weight, whatever the stretch of time:
-// two of them differ by no more than one turn each.
+// Without Timed, tenants that always have waiters are admitted in proportion to their weights. Over
+// any interval, two tenants differ by at most one admission each.
 func TestTurnsAreSharedByWeight(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		o := New(manyWaiters, math.MaxInt64, time.Hour)
@@ -286,8 +286,8 @@ func TestTurnsAreSharedByWeight(t *testing.T) {
 	})
 }
 
-// Within a class a tenant waits no longer than one turn of each other, however many
-// waiters those have.
+// Within a class, a tenant waits for at most one admission of each other tenant, however many
+// waiters those tenants have.
 func TestNoTenantStarvesBehindAFlood(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		o := New(manyWaiters, math.MaxInt64, time.Hour)
@@ -315,9 +315,9 @@ func TestNoTenantStarvesBehindAFlood(t *testing.T) {
 	})
 }
 
-// A tenant that floods the queue makes only its own requests lose their place: others
-// of the class wait undisturbed as long as they have fewer waiters.
-func TestFloodShedsItself(t *testing.T) {
+// A tenant that floods the queue evicts only its own requests. Other tenants of the class keep
+// their waiters as long as they have fewer.
+func TestFloodEvictsOnlyItsOwnRequests(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const room = 32
 		o := New(room, math.MaxInt64, time.Hour)
@@ -343,7 +343,7 @@ func TestFloodShedsItself(t *testing.T) {
 	})
 }
 
-func TestWorstClassGivesWayFirstAndItsNewest(t *testing.T) {
+func TestNewestWaiterOfTheLowestPriorityIsEvictedFirst(t *testing.T) {
 	o := New(3, math.MaxInt64, time.Hour)
 	old, young, better := newEntry("a", "p", 9, 1), newEntry("a", "q", 9, 1), newEntry("b", "p", 3, 1)
 	for _, e := range []*Entry{old, young, better} {
@@ -361,8 +361,8 @@ func TestWorstClassGivesWayFirstAndItsNewest(t *testing.T) {
 	}
 }
 
-// A large body may take the place of a few, not of many, and none is lost in vain.
-func TestLargeBodyTakesFewPlaces(t *testing.T) {
+// A large body may evict up to maxEvictions waiters. If that is not enough, it evicts none.
+func TestLargeBodyEvictsFewWaiters(t *testing.T) {
 	o := New(100, 100, time.Hour)
 	for i := range 100 {
 		o.arrive(newEntry(fmt.Sprint(i), "p", 9, 1), start)
@@ -378,7 +378,7 @@ func TestLargeBodyTakesFewPlaces(t *testing.T) {
 	}
 }
 
-// Many tenants that come once leave no trace without end.
+// Many tenants that each send one request must not grow the list's state without bound.
 func TestIdleTenantsAreForgotten(t *testing.T) {
 	o := New(10, math.MaxInt64, time.Hour)
 	o.arrive(newEntry("stays", "p", 5, 1000), start)
@@ -419,7 +419,7 @@ func TestWarmWaitersPassColdOnesOfTheirTenantForAWhile(t *testing.T) {
 	expect(47, warm, "the later one")
 }
 
-// A turn in a full queue: one leaves, one comes, all bounds are at their default.
+// BenchmarkTurn measures one admission and one arrival in a full queue with the default limits.
 func BenchmarkTurn(b *testing.B) {
 	for _, tenants := range []int{1, 10, 1024} {
 		b.Run(fmt.Sprintf("tenants=%d", tenants), func(b *testing.B) {
@@ -459,7 +459,7 @@ func TestOverdueWaitersGoLastAndAreEvictedFirst(t *testing.T) {
 	}
 }
 
-// firstOfEachClass walks a group as for waiters that have no room.
+// firstOfEachClass walks a group as if no waiter had capacity, and returns the candidates.
 func (l *List) firstOfEachClass(group string, now time.Time, reserves func(string) []Reserves) (all []*Entry) {
 	walk := l.Walk(group, now, reserves, func(*Entry) bool { return true })
 	for e := walk.Next(); e != nil; e = walk.Next() {

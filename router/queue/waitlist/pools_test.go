@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// With one slot no tenant holds any when it becomes free, so only the accounts can tell the tenants apart.
+// With a single slot, no tenant holds any when it becomes free. So only the tenants' accounts of
+// past usage can decide between them.
 func TestWeightsHoldWhilePoolsComeAndGo(t *testing.T) {
 	f := newFleet(1)
 	for i := range 4 {
@@ -47,7 +48,7 @@ func TestWaiterThatCannotGoLeavesTheSharesOfOthersAlone(t *testing.T) {
 	}
 }
 
-func TestSlotsOfAnIdleFleetMakeNoDebt(t *testing.T) {
+func TestSlotsTakenInAnIdleFleetCauseNoDebt(t *testing.T) {
 	f := newFleet(16)
 	f.add(17, client{tenant: "job", weight: 1, answer: 4 * time.Second})
 	for i := range 44 {
@@ -60,7 +61,8 @@ func TestSlotsOfAnIdleFleetMakeNoDebt(t *testing.T) {
 	}
 }
 
-// The flood takes most slots while no other tenant waits, and the team takes all of its own while the flood does.
+// The flood takes most of its slots while no other tenant waits. The team takes all of its slots
+// while the flood waits.
 func TestLightTenantDoesNotFallBehindAFlood(t *testing.T) {
 	f := newFleet(8)
 	f.add(30, client{tenant: "flood", weight: 1, answer: time.Second})
@@ -90,12 +92,12 @@ func newDebtor() *List {
 	return l
 }
 
-// A peer's report misses an admission that is on its way, and the next one has it.
+// A peer's report misses an admission that is in flight, and its next report includes it.
 func TestCorrectedCountOfSlotsStaysCharged(t *testing.T) {
 	l := newDebtor()
 	l.AddHeld("g", "job", -1, start)
 	l.AddHeld("g", "job", 1, start)
-	l.AddHeld("g", "team", 1, start) // it was taken without a wait, and is reported late
+	l.AddHeld("g", "team", 1, start) // taken without a wait, and reported late
 	for tenant, want := range map[string]float64{"job": 10, "team": 0} {
 		l.AddHeld("g", tenant, -1, start.Add(10*time.Second))
 		if got := l.debt(tenant); got != want {
@@ -113,7 +115,7 @@ func TestLateReportOfSlotsOfAnIdleFleetMakesNoDebt(t *testing.T) {
 	}
 }
 
-func TestTurnWithoutARivalMakesNoDebt(t *testing.T) {
+func TestAdmissionWithoutACompetitorCausesNoDebt(t *testing.T) {
 	l := New(10, 10, time.Hour)
 	l.wait("job", 0)
 	l.wait("job", 0)
@@ -123,7 +125,7 @@ func TestTurnWithoutARivalMakesNoDebt(t *testing.T) {
 	}
 }
 
-func TestTurnWithinAReserveLessensNoDebt(t *testing.T) {
+func TestAdmissionWithinAReserveDoesNotReduceDebt(t *testing.T) {
 	l, now := newDebtor(), start.Add(10*time.Second)
 	l.AddHeld("g", "job", -1, now)
 	next := l.firstOfEachClass("g", now, func(string) []Reserves {

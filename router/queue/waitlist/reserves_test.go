@@ -21,7 +21,7 @@ func (l *List) wait(tenant string, class int) {
 	l.arrive(&Entry{Pool: "p", Group: "g", Tenant: tenant, Class: class, Weight: 1, Timed: true}, start)
 }
 
-func TestOverrunReserveGetsTheNextFreeSlots(t *testing.T) {
+func TestReserveThatOthersOccupyGetsTheNextFreeSlots(t *testing.T) {
 	l, table := New(10, 10, time.Minute), NewReserveTable(map[string]float64{"team": 25})
 	l.wait("job", 0)
 	l.wait("team", 9)

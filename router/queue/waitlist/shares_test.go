@@ -23,7 +23,7 @@ type client struct {
 	tenant, pool string
 	class        int
 	weight       float64
-	answer       time.Duration // on average
+	answer       time.Duration // the mean response time
 }
 
 // request is a client's request, waiting or in a slot.
@@ -34,7 +34,7 @@ type request struct {
 	ends        time.Time
 }
 
-// fleet plays clients against the slots of one group. No request times out.
+// fleet simulates clients against the slots of one group. No request times out.
 type fleet struct {
 	list     *List
 	slots    int
@@ -44,8 +44,8 @@ type fleet struct {
 	running  []*request
 	freed    int
 
-	// By tenant: the seconds of slots that it had, the most slots that it held at once, its turns, and the
-	// most slots that became free while one of its requests waited.
+	// These figures are by tenant: its slot-seconds, the most slots that it held at once, its
+	// admissions, and the most slots that became free while one of its requests waited.
 	seconds                  map[string]float64
 	most, turns, longestWait map[string]int
 }
@@ -104,7 +104,7 @@ func (f *fleet) run(d time.Duration) {
 	}
 }
 
-// share returns a tenant's part of the time that all have had.
+// share returns a tenant's fraction of all tenants' slot time.
 func (f *fleet) share(tenant string) float64 {
 	sum := 0.0
 	for _, seconds := range f.seconds {
@@ -131,7 +131,7 @@ func TestWeightsShareTheTimeOfSlots(t *testing.T) {
 			f.add(f.slots+2, client{tenant: fmt.Sprint(i), weight: weight, answer: answer})
 			sum += weight
 		}
-		f.run(10 * time.Second) // the first tenant has found the fleet idle
+		f.run(10 * time.Second) // skips the start, when the first tenant found the fleet idle
 		f.resetFigures()
 		f.run(20 * time.Minute / time.Duration(f.slots))
 		for i, weight := range weights {
@@ -140,8 +140,9 @@ func TestWeightsShareTheTimeOfSlots(t *testing.T) {
 	})
 }
 
-// Shares that are right only on average would stall each tenant for as long as the other's answers last.
-func TestTenantsHoldTheirSharesSideBySide(t *testing.T) {
+// If shares were right only on average, each tenant would stall for as long as the other's
+// responses last.
+func TestTenantsHoldTheirSharesAtTheSameTime(t *testing.T) {
 	f := newFleet(20)
 	f.add(60, client{tenant: "agents", weight: 1, answer: 16 * time.Second})
 	f.add(60, client{tenant: "chat", weight: 1, answer: 8 * time.Second})
@@ -153,7 +154,7 @@ func TestTenantsHoldTheirSharesSideBySide(t *testing.T) {
 	}
 }
 
-func TestIdleTenantSavesNothingUp(t *testing.T) {
+func TestIdleTenantAccumulatesNoCredit(t *testing.T) {
 	f := newFleet(4)
 	f.add(20, client{tenant: "early", weight: 1, answer: time.Second})
 	f.run(time.Hour)
@@ -186,7 +187,7 @@ func TestPoolsOfAGroupShareByWeight(t *testing.T) {
 	f.wantShare(t, "team", 0.75)
 }
 
-func TestLowerClassWaitsForTwoSlotsAtMostUnderAFlood(t *testing.T) {
+func TestHigherPriorityWaitsForTwoSlotsAtMostUnderAFlood(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, slots := range []int{1, 4, 16} {
 		f := newFleet(slots)
@@ -265,8 +266,8 @@ func TestTenantWithAReserveCompetesForTheOtherSlots(t *testing.T) {
 	f.wantShare(t, "team", 0.5)
 }
 
-// A request for one backend may have room there while others are above their share. It would hold what is the
-// reserve once the team's answers have ended.
+// A request that is pinned to one backend may find a free slot there while other backends are above
+// their share. Once the team's responses end, it would be holding a slot of the team's reserve.
 func TestNoOtherTenantEntersAFullModelWhoseReserveIsInUse(t *testing.T) {
 	l := New(10, 10, testMaxWait)
 	l.AddHeld("g", "team", 4, start)

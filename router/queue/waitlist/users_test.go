@@ -19,7 +19,8 @@ func (q *userQueue) tick() time.Time {
 	return q.now
 }
 
-// send adds a request for each letter, and returns the users of those that were evicted or refused.
+// send adds a request for each letter, and returns the users whose requests were evicted or
+// rejected.
 func (q *userQueue) send(users string, changes ...func(*Entry)) (refused string) {
 	for _, user := range users {
 		e := newEntry("team", "m", 5, 1)
@@ -70,7 +71,7 @@ func TestUsersTakeTurns(t *testing.T) {
 	}
 }
 
-func TestEverNewNamesStarveNoUser(t *testing.T) {
+func TestStreamOfNewUserNamesStarvesNoUser(t *testing.T) {
 	q := newUserQueue(100)
 	q.send("ffff")
 	order := ""

@@ -47,7 +47,8 @@ func drawWaiter(t *rapid.T, now time.Time) *Entry {
 	}
 }
 
-// walkAll leaves out old turns, whose waiters come again at their usual places.
+// walkAll returns the waiters in order. It skips old turns (early admissions of aged waiters),
+// since those waiters appear again at their usual positions.
 func walkAll(l *List, now time.Time) (all []*Entry) {
 	w := l.Walk("group", now, func(string) []Reserves { return nil }, func(*Entry) bool { return true })
 	for e := w.Next(); e != nil; e = w.Next() {
