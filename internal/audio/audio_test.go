@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// recordings returns the files of testdata by name. FFmpeg has encoded 2 s of a tone into each.
+// recordings returns the files in testdata by name. Each is a 2 s tone encoded by FFmpeg.
 func recordings(t testing.TB) map[string][]byte {
 	names, _ := filepath.Glob("testdata/*")
 	files := make(map[string][]byte)

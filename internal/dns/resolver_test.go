@@ -19,16 +19,16 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// servers are name servers that a test has under control.
+// servers fakes the DNS servers for a test.
 type servers struct {
 	mu      sync.Mutex
-	hosts   map[string][]netip.Addr // a host without addresses is one that is not there
-	failure error                   // what all lookups fail with; nil for none
+	hosts   map[string][]netip.Addr // a host without addresses does not exist
+	failure error                   // the error of all lookups; nil for none
 	silent  bool                    // no lookup is answered
 	delay   time.Duration           // of each answer
 	asked   int
-	now     int // lookups under way
-	most    int // that were under way at once
+	now     int // lookups in flight
+	most    int // the peak of now
 }
 
 func (s *servers) set(change func()) {
@@ -91,7 +91,7 @@ func inVirtualTime(t *testing.T, s *servers, f func(r *Resolver, log *bytes.Buff
 	})
 }
 
-// finds is the address of a host, at most after limit; the zero one for none.
+// finds looks up a host with a timeout of limit. It returns the zero address if the lookup fails.
 func finds(r *Resolver, host string, limit time.Duration) netip.Addr {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
@@ -170,7 +170,7 @@ func TestForgottenAddressNeedsToBeConfirmed(t *testing.T) {
 	})
 }
 
-// A silent first server takes 5 s, and who needs the name waits for 2 s at most.
+// A silent first name server costs 5 s, but each caller waits for 2 s at most.
 func TestAnswerOfTheSecondNameServerCounts(t *testing.T) {
 	s := &servers{hosts: map[string][]netip.Addr{"engine": {one}}, delay: 5200 * time.Millisecond}
 	inVirtualTime(t, s, func(r *Resolver, _ *bytes.Buffer) {
@@ -192,7 +192,7 @@ func TestAnswerOfTheSecondNameServerCounts(t *testing.T) {
 	})
 }
 
-func TestLookupsAtOnceAreBounded(t *testing.T) {
+func TestConcurrentLookupsAreBounded(t *testing.T) {
 	s := &servers{silent: true}
 	inVirtualTime(t, s, func(r *Resolver, _ *bytes.Buffer) {
 		var work sync.WaitGroup
@@ -222,7 +222,7 @@ func TestServiceRecordsStayWhileNameServersFail(t *testing.T) {
 	})
 }
 
-// network is what a dial meets: hosts that listen, and hosts that are silent.
+// network is a fake network with hosts that listen and hosts that never respond.
 type network struct{ listen, silent []string }
 
 func (n network) dial(ctx context.Context, _, address string) (net.Conn, error) {
@@ -243,7 +243,7 @@ func TestConnects(t *testing.T) {
 		name    string
 		first   []netip.Addr // the name's addresses at first
 		network network
-		moved   []netip.Addr // and when it is connected to again
+		moved   []netip.Addr // its addresses at the second dial
 		want    error
 		within  time.Duration
 	}{

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/net/dns/dnsmessage"
 )
 
-// nameServer answers on loopback: an address of IPv6 for every name, and failure for
-// questions about IPv4.
+// nameServer starts a DNS server on loopback. It returns an IPv6 address for every name, and fails
+// all IPv4 queries.
 func nameServer(t *testing.T) (address string) {
 	t.Helper()
 	socket, err := net.ListenPacket("udp", "127.0.0.1:0")
@@ -46,8 +46,8 @@ func nameServer(t *testing.T) (address string) {
 	return socket.LocalAddr().String()
 }
 
-// A name of both families must not lose its addresses of IPv4 to a server that hiccups.
-func TestHalfAnAnswerIsAnError(t *testing.T) {
+// A dual-stack name must not lose its IPv4 addresses because of a transient server failure.
+func TestFailureOfOneAddressFamilyIsAnError(t *testing.T) {
 	address := nameServer(t)
 	r := Strict()
 	r.Dial = func(ctx context.Context, _, _ string) (net.Conn, error) {

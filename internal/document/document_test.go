@@ -8,7 +8,7 @@ import (
 	"unicode/utf16"
 )
 
-// encode writes a text as Windows does where it says "Unicode".
+// encode returns text in UTF-16LE, which Windows calls "Unicode". mark adds a byte order mark.
 func encode(text string, mark bool) []byte {
 	var b []byte
 	if mark {
@@ -49,7 +49,7 @@ func TestFilesAsProgramsSaveThem(t *testing.T) {
 	}
 }
 
-func TestCausesThatCannotBeSeenAreNamed(t *testing.T) {
+func TestInvisibleCausesOfErrorsAreExplained(t *testing.T) {
 	for want, text := range map[string][]byte{
 		"as UTF-16 without":  encode("listen: :80\n", false),
 		"a second document":  []byte("a: b\n---\nc: d\n"),
@@ -71,7 +71,7 @@ func TestCausesThatCannotBeSeenAreNamed(t *testing.T) {
 	}
 }
 
-func TestKeyThatStandsThereTwiceIsMarked(t *testing.T) {
+func TestDuplicateKeyIsMarked(t *testing.T) {
 	v, _ := Read([]byte("a: 1\nb: 2\na: 3\n"))
 	if len(v.Fields) != 3 || v.Fields[2].First != 1 || v.Fields[1].First != 0 || v.Of("a").Text != "1" {
 		t.Errorf("got %+v", v.Fields)
@@ -86,7 +86,8 @@ func TestAnUnreadableDocumentHasAFault(t *testing.T) {
 	}
 }
 
-// withoutLines is a value as another place in a file would have it.
+// withoutLines returns v without line numbers, so that values can be compared regardless of
+// position.
 func withoutLines(v Value) Value {
 	v.Line = 0
 	for i := range v.List {
@@ -114,7 +115,7 @@ func FuzzWhatIsWrittenIsReadBack(f *testing.F) {
 	})
 }
 
-// whole is whether nothing in a value is unreadable or there twice.
+// whole reports whether v has no unreadable value and no duplicate key.
 func whole(v Value) bool {
 	ok := v.Kind != Unreadable
 	for _, e := range v.List {
@@ -126,7 +127,7 @@ func whole(v Value) bool {
 	return ok
 }
 
-func TestCommentsOfOtherLanguagesAreNamed(t *testing.T) {
+func TestCommentSyntaxOfOtherLanguagesIsReported(t *testing.T) {
 	if _, faults := Read([]byte("// exported\n{\"a\":1}")); len(faults) != 1 || !strings.Contains(faults[0].Text, "// comment") {
 		t.Errorf("faults %v", faults)
 	}

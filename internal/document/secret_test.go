@@ -43,7 +43,8 @@ func TestCheckSecretAcceptsRandomSecrets(t *testing.T) {
 		for i := range password {
 			password[i] = byte('!' + random.IntN('~'-'!'+1))
 		}
-		// Only one password in 94 begins with a given sign, so those are tried on purpose.
+		// Only one random password in 94 begins with a given symbol, so those cases are added
+		// explicitly.
 		middle := string(password[1:15])
 		for _, secret := range []string{
 			string(raw), hex.EncodeToString(raw), base64.StdEncoding.EncodeToString(raw), base64.RawURLEncoding.EncodeToString(raw),

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestVariablesAreWarnedOfWhereverTheyStand(t *testing.T) {
+func TestVariablesCauseAWarningInAnyPosition(t *testing.T) {
 	for text, want := range map[string]string{
 		"tenants:\n- cache_salt: secret${SALT}\n":    "",
 		"models: [a, \"${MODEL:-secret}\"]\n":        "f:1: models: ${MODEL} is taken as written, since KVCA does not expand variables: write the value itself",

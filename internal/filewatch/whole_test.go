@@ -13,7 +13,8 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// rewriteInHalves writes a file in place until ctx ends. It pauses after the first half for a part of each period.
+// rewriteInHalves writes a file in place until ctx ends. It pauses after the first half for a part
+// of each period.
 func rewriteInHalves(ctx context.Context, path string, period, pause time.Duration, hasHeader bool) {
 	for i := 0; ctx.Err() == nil; i++ {
 		header := ""
@@ -27,7 +28,7 @@ func rewriteInHalves(ctx context.Context, path string, period, pause time.Durati
 	}
 }
 
-func TestFileThatIsRewrittenOftenIsReadAndNeverHalf(t *testing.T) {
+func TestFrequentlyRewrittenFileIsReadAndNeverPartially(t *testing.T) {
 	const ms = time.Millisecond
 	for _, c := range []struct {
 		period, pause time.Duration
@@ -62,7 +63,7 @@ func TestFileThatIsRewrittenOftenIsReadAndNeverHalf(t *testing.T) {
 	}
 }
 
-func TestFileThatLooksCutShortMustRestForLonger(t *testing.T) {
+func TestFileThatLooksTruncatedMustBeStableForLonger(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		const path = "/in-memory/changed"
 		for content, want := range map[string]time.Duration{"other\n": SettleTime, "first\n": SettleTime + cutShortQuiet} {

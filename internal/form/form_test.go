@@ -41,8 +41,8 @@ func TestFieldsOfForms(t *testing.T) {
 	}
 }
 
-// Whatever the form, the spans are in order and within it; where Go's own reader sees
-// a whole form, it sees the same fields.
+// For any input, the spans must be in order and within the body. If Go's multipart reader accepts
+// the form, both must find the same fields.
 func FuzzFormFields(f *testing.F) {
 	f.Add([]byte("--b\r\nContent-Disposition: form-data; name=\"file\"; filename=\"a.mp3\"\r\n\r\nx\r\n--y\r\n--b--\r\n"), "b")
 	f.Add([]byte("--b\r\nContent-Disposition: form-data; name=\"model\"\r\n\r\nm\r\n--b--\r\n"), "b")
@@ -65,8 +65,8 @@ func FuzzFormFields(f *testing.F) {
 	})
 }
 
-// readForm reads the fields by Go's reader. It takes bare line feeds, folded and long
-// headers, which engines do not: such forms are no cases.
+// readForm reads the fields with Go's multipart reader. That reader accepts bare line feeds, folded
+// headers and long headers, which engines do not, so readForm skips such forms.
 func readForm(body []byte, boundary string) (fields []string, whole bool) {
 	if bytes.Contains(body, []byte("\n ")) || bytes.Contains(body, []byte("\n\t")) {
 		return nil, false
@@ -90,7 +90,7 @@ func readForm(body []byte, boundary string) (fields []string, whole bool) {
 		if len(part.Header["Content-Disposition"]) > 1 {
 			return nil, false
 		}
-		// Go wants "form-data" there, engines do not look.
+		// Go requires the disposition "form-data", but engines do not check it.
 		if _, params, err := mime.ParseMediaType(part.Header.Get("Content-Disposition")); err == nil && params["name"] == "model" {
 			fields = append(fields, string(value))
 		}

@@ -19,7 +19,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fillingDisk takes room bytes more, and then fails.
+// fillingDisk accepts room more bytes, and then fails.
 type fillingDisk struct {
 	io.Writer
 	room int
@@ -33,7 +33,7 @@ func (d *fillingDisk) Write(p []byte) (int, error) {
 	return n, nil
 }
 
-func TestStalledReaderCostsCountedLinesAndNoTime(t *testing.T) {
+func TestStalledReaderDropsAndCountsLinesWithoutBlocking(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		reader, out := io.Pipe()
 		w := New(out, 3*len("line 0\n"))
@@ -100,7 +100,7 @@ func TestRefusedLinesAreCountedAndLaterForgotten(t *testing.T) {
 func TestShortWriteLeavesNoJoinedLine(t *testing.T) {
 	for name, c := range map[string]struct {
 		flag      int
-		isUnknown bool // the LineWriter can't tell that it is a file
+		isUnknown bool // the LineWriter does not know that it is a file
 		want      string
 	}{
 		"appended file":   {flag: os.O_APPEND, want: "one\nfour\n"},
@@ -131,7 +131,7 @@ func TestShortWriteLeavesNoJoinedLine(t *testing.T) {
 	}
 }
 
-func TestHalfLineOfAnEarlierRunIsEnded(t *testing.T) {
+func TestPartialLineOfAnEarlierRunIsTerminated(t *testing.T) {
 	for before, want := range map[string]string{"": "new\n", "old\n": "old\nnew\n", "ol": "ol\nnew\n"} {
 		path := filepath.Join(t.TempDir(), "log")
 		file, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
@@ -147,7 +147,7 @@ func TestHalfLineOfAnEarlierRunIsEnded(t *testing.T) {
 	}
 }
 
-// pieces keeps the size of each write.
+// pieces records the size of each write.
 type pieces []int
 
 func (p *pieces) Write(b []byte) (int, error) {

@@ -23,7 +23,7 @@ func inUTF16(text string) string {
 	return string(saved)
 }
 
-func TestAPairIsReadOrItsFaultIsNamed(t *testing.T) {
+func TestKeyPairIsReadOrItsErrorIsExplained(t *testing.T) {
 	public, private, _ := ed25519.GenerateKey(rand.Reader)
 	der, _ := x509.CreateCertificate(rand.Reader, new(x509.Certificate), new(x509.Certificate), public, private)
 	keyDER, _ := x509.MarshalPKCS8PrivateKey(private)

@@ -2,7 +2,7 @@ package printable
 
 import "testing"
 
-func TestLineKeepsWordsAndEscapesCommands(t *testing.T) {
+func TestLineKeepsTextAndEscapesControlSequences(t *testing.T) {
 	for text, want := range map[string]string{
 		"Qwen/Qwen3-8B, größer 大": "Qwen/Qwen3-8B, größer 大",
 		"a\x1b[2J":                `a\u001b[2J`,

@@ -60,7 +60,7 @@ func TestWritesToAFullSocketArriveWhole(t *testing.T) {
 	}
 }
 
-func TestReadErrorsAreThoseOfPackageNet(t *testing.T) {
+func TestReadErrorsMatchPackageNet(t *testing.T) {
 	for want, cause := range map[error]func(near net.Conn, far *net.TCPConn){
 		syscall.ECONNRESET:     func(_ net.Conn, far *net.TCPConn) { far.SetLinger(0); far.Close() },
 		net.ErrClosed:          func(near net.Conn, _ *net.TCPConn) { near.Close() },
@@ -90,7 +90,8 @@ func TestSendAndAwaitEndsWithWhateverEndsARead(t *testing.T) {
 	} {
 		near, far := connect(t)
 		near.SetReadDeadline(time.Now().Add(10 * time.Second))
-		sent, hasInput := SendAndAwait(near, []byte("ask"), func() { cause(near, far) }) // before it begins to wait
+		// cause runs before the wait begins.
+		sent, hasInput := SendAndAwait(near, []byte("ask"), func() { cause(near, far) })
 		if _, err := near.Read(make([]byte, 1)); sent != 3 || hasInput || !errors.Is(err, want) {
 			t.Errorf("sent %d bytes, had input: %t, and then read %v; want %v", sent, hasInput, err, want)
 		}

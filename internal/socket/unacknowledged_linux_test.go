@@ -11,7 +11,7 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-func TestUnacknowledgedTellsAVanishedHostFromOneThatDoesNotRead(t *testing.T) {
+func TestUnacknowledgedDistinguishesAVanishedHostFromOneThatDoesNotRead(t *testing.T) {
 	longtest.SkipIfShort(t)
 	toBusy, _ := connect(t)
 	toVanished, far := connect(t)
