@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// askAdmin returns status 0 if the node does not answer.
+// askAdmin sends a request to a node's admin API. The status is 0 if the node does not respond.
 func (w *world) askAdmin(g *gateway, method, path, body string) (status int, answer []byte) {
 	return w.ask(method, "http://"+w.address(g.name)+adminPort+path, body, adminToken)
 }
@@ -33,7 +33,7 @@ func (w *world) ask(method, url, body, key string) (status int, answer []byte) {
 	return resp.StatusCode, answer
 }
 
-// nodeStatus is what the checks read of /cluster/status.
+// nodeStatus has the fields of /cluster/status that the checks read.
 type nodeStatus struct {
 	Ready    bool
 	InFlight int `json:"in_flight"`
@@ -76,7 +76,7 @@ func (w *world) status(g *gateway) (s nodeStatus) {
 	return s
 }
 
-// whole reports whether the node is ready, and linked with all others.
+// whole reports whether the node is ready and has a link to every other node.
 func (s nodeStatus) whole(nodes int) bool {
 	linked := 1
 	for _, m := range s.Members {

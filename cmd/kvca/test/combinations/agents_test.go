@@ -8,22 +8,26 @@ import (
 	"time"
 )
 
-// agentPlan describes agents whose contexts are twice what the caches of a side hold.
+// agentPlan describes a workload of agents. Together their contexts are twice as large as the KV
+// caches of the engine group that serves them.
 type agentPlan struct {
 	tenant       *tenantSpec
 	count, bytes int
-	tokens       int // of an answer
+	tokens       int // the length of a response
 	pause        time.Duration
 	system       string // their common system prompt, or ""
-	// pays says that their pauses are well below two fifths of the refill time. Otherwise they are far above it.
+	// pays is true if session admission should help, because the agents' pauses are well below two
+	// fifths of the refill time (the time to prefill a whole KV cache). If it is false, the pauses
+	// are far above that threshold.
 	pays bool
-	// The checks look at the turns of judged, which ends with the agents' work. Whatever changes does so at changeTime.
+	// judged is the period whose turns are checked. The agents stop at its end. Features that
+	// change the setup do so earlier, at changeTime.
 	judged span
 }
 
 const changeTime = 15 * time.Second
 
-// drawBusyAgents has a refill time of 9 s, and pauses of 0.2 s.
+// drawBusyAgents sets up agents that pause for 0.2 s, on engines with a refill time of 9 s.
 func drawBusyAgents(s *scenario, d dice) {
 	profile := calmProfile
 	profile.KVTokens, profile.PerPromptToken = 22_000, 400*time.Microsecond
@@ -35,7 +39,7 @@ func drawBusyAgents(s *scenario, d dice) {
 	s.startAgents(d)
 }
 
-// drawPausingAgents has a refill time of 0.2 s, and pauses of 1.2 s.
+// drawPausingAgents sets up agents that pause for 1.2 s, on an engine with a refill time of 0.2 s.
 func drawPausingAgents(s *scenario, d dice) {
 	profile := calmProfile
 	profile.KVTokens, profile.PerPromptToken = 48_000, 4*time.Microsecond
@@ -47,7 +51,7 @@ func drawPausingAgents(s *scenario, d dice) {
 
 func (s *scenario) startAgents(d dice) {
 	s.settings["session-wait"] = "4m"
-	s.streaming = 1 // a node learns the speed of prefill from first tokens
+	s.streaming = 1 // nodes learn the prefill speed from the time to first token
 	s.agents.tenant = s.addTenant("agents")
 	s.start(d, (*world).runCalmAgents)
 }
@@ -59,7 +63,7 @@ var agentFeatures = []feature{
 		}
 		s.change(d, func(w *world) { w.setShare(100 - w.share) })
 	}},
-	{"new-engine", 1, func(s *scenario, d dice) { // it joins the side that the agents begin on
+	{"new-engine", 1, func(s *scenario, d dice) { // it joins the group on which the agents start
 		e := s.addEngineLike(s.engines[0])
 		e.addedLater = true
 		if s.share == 100 {
@@ -76,7 +80,9 @@ var agentFeatures = []feature{
 		s.start(d, (*world).sendSingleCalls)
 	}},
 	{"tools", 2, func(*scenario, dice) {}}, // see sendSingleCalls
-	// On a hybrid model each call takes a state or windows, which are about 10 % of these small caches. So the usual rate leaves no prompt cached.
+	// On a hybrid model, each call needs a recurrent state or sliding windows, which take about 10
+	// % of these small caches. At the usual rate the calls would evict every prompt, so
+	// sendSingleCalls slows down there unless the seed has this feature.
 	{"many-calls", 2, func(*scenario, dice) {}},
 	{"default-wait", 1.5, func(s *scenario, d dice) {
 		s.agents.system = d.words(shortSystemBytes)
@@ -91,14 +97,15 @@ var agentFeatures = []feature{
 	}},
 }
 
-// shortSystemBytes is the length of a system prompt that still hits while agents thrash. Status takes an engine without any hit for one
-// whose prefix caching is off.
+// shortSystemBytes is the length of a system prompt that still gets cache hits while the agents
+// thrash. Without any hit, status would conclude that the engine's prefix caching is off.
 const shortSystemBytes = 600
 
-// measuringTime is enough for each of a few nodes to see that busy agents thrash.
+// measuringTime is long enough for every node of a small cluster to detect that busy agents thrash.
 const measuringTime = time.Minute
 
-// holdsAgents reports whether the agents' turns wait if that pays. Under auto they need keep-alives.
+// holdsAgents reports whether session admission may queue the agents' turns. With --session-wait
+// auto, it does so only if stream keep-alives are enabled.
 func (w *world) holdsAgents() bool {
 	return !w.has("no-wait") && !(w.has("default-wait") && w.ever("stream-keepalive", "0s"))
 }
@@ -129,7 +136,8 @@ func (w *world) runCalmAgents(d dice) {
 	}
 }
 
-// sendSingleCalls sends short questions behind one system prompt. They have no second turn, and need next to no room.
+// sendSingleCalls sends short questions that share one system prompt. They have no follow-up, and
+// need almost no KV cache.
 func (w *world) sendSingleCalls(d dice) {
 	common := d.words(17_000)
 	members := map[string]any{"max_tokens": 1, "stream": false, "stream_options": nil}
@@ -159,7 +167,7 @@ var (
 	cachedTokens = regexp.MustCompile(`"cached_tokens": ?(\d+)`)
 )
 
-// count returns a figure of the usage in an engine's answer, or 0.
+// count returns a token count from the usage in an engine's response, or 0 if it is missing.
 func (v *visit) count(member *regexp.Regexp) float64 {
 	match := member.FindSubmatch(v.answer)
 	if match == nil {
@@ -169,7 +177,8 @@ func (v *visit) count(member *regexp.Regexp) float64 {
 	return n
 }
 
-// checkAgents judges --session-wait. Agents that evict each other have nearly all of their prompts computed again.
+// checkAgents checks that --session-wait queues turns only where that helps, and then keeps prompts
+// cached. Without it, agents evict each other and nearly all prompt tokens are recomputed.
 func (w *world) checkAgents() {
 	plan := w.agents
 	if plan == nil {

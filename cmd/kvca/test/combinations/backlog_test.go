@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// backlogTime is for how long the teams send requests.
+// backlogTime is how long the teams send requests.
 const backlogTime = 60 * time.Second
 
 // team is a tenant whose workers each send one request after another.
@@ -14,22 +14,25 @@ type team struct {
 	*tenantSpec
 	sender
 	model string
-	// workers is 0 for a team that always has a backlog, and withinReserve for one that asks for no more than that.
+	// workers is the number of concurrent clients. With 0, the team gets enough workers to always
+	// have a backlog. With withinReserve, it gets only as many as its reserve covers.
 	workers int
-	tokens  int // of its longest answer
+	tokens  int // the length of its longest response
 	pause   time.Duration
 	begins  time.Duration
-	// promptBytes is the length of its single questions, if they are long.
+	// promptBytes is the length of the team's single-turn prompts. 0 means short prompts.
 	promptBytes int
-	// documents are the texts of which one comes before each single question.
+	// documents are shared prefixes. Each single-turn prompt starts with one of them.
 	documents []string
-	// followsUp says that it holds conversations, and stores that the engines keep them for it.
+	// With followsUp, the team has multi-turn conversations. With stores, the engines store its
+	// conversations, and it continues them with previous_response_id.
 	followsUp, stores bool
 }
 
 const withinReserve = -1
 
-// drawBacklog has teams that want more than the slots, for less time than they may wait.
+// drawBacklog sets up teams that need more slots than the fleet has. The backlog ends before the
+// queue timeout.
 func drawBacklog(s *scenario, d dice) {
 	s.setFleet(d.between(1, 3), calmProfile)
 	s.settings["max-active"] = [...]int{1: d.between(4, 8), 2: d.between(2, 4), 3: d.between(2, 3)}[len(s.engines)]
@@ -82,7 +85,7 @@ var backlogFeatures = []feature{
 		t := s.addTeam("tuning", team{workers: 1, tokens: 4, pause: 8 * time.Second})
 		t.model, t.Models, t.Reserved = adapter, []string{adapter}, oneOf(d, 0, 25, 50, 50)
 	}},
-	{"old-turns", 1.5, func(s *scenario, _ dice) { // the last class gets its slots only by waiting long
+	{"old-turns", 1.5, func(s *scenario, _ dice) { // the lowest priority class gets slots only by aging
 		s.settings["queue-wait"] = "56s"
 		s.addTeam("patient", team{workers: 1, tokens: 4}).Class = 9
 	}},
@@ -98,14 +101,14 @@ var backlogFeatures = []feature{
 	{"flex-team", 1.5, func(s *scenario, _ dice) {
 		s.addTeam("flexible", team{sender: sender{isFlex: true}, workers: 3, tokens: 4}).Class = 0
 	}},
-	{"small-engines", 1, func(s *scenario, _ dice) { // they run no more than --max-active says
+	{"small-engines", 1, func(s *scenario, _ dice) { // the engines run no more than --max-active requests
 		for _, e := range s.engines {
 			e.profile.MaxSeqs = s.slotsOf(e)
 		}
 	}},
 }
 
-// slotsOf is what --max-active gives an engine in a calm seed.
+// slotsOf returns the number of slots that --max-active gives an engine in a calm seed.
 func (s *scenario) slotsOf(e *engineSpec) int {
 	maxActive, _ := s.settings["max-active"].(int)
 	weight, _ := e.keys["weight"].(int)
@@ -114,7 +117,8 @@ func (s *scenario) slotsOf(e *engineSpec) int {
 
 func (t *tenantSpec) weight() float64 { return float64(max(t.Weight, 1)) }
 
-// workersOf gives a team with a backlog twice its share of the slots and two more, or all slots if it begins alone.
+// workersOf returns the number of a team's workers. A team with a backlog gets twice its share of
+// the slots plus two. If it starts before the others, it gets all slots plus two.
 func (w *world) workersOf(t *team) int {
 	slots, weights, isAlone := 0, 0.0, true
 	for _, e := range w.engines {

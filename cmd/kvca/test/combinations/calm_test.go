@@ -9,14 +9,14 @@ import (
 	"kvca/cmd/kvca/test/nodetest"
 )
 
-// workload is the traffic of a calm seed, in which no engine fails and no client passes a limit.
+// workload is the traffic of a calm seed, in which no engine fails and no client exceeds a limit.
 type workload struct {
 	feature
-	// takes names the features that may be drawn with it, beside the features in takenByAll.
+	// takes lists the features that may be combined with this workload, in addition to takenByAll.
 	takes []string
 }
 
-// workloads are drawn by their odds.
+// workloads lists the workloads of calm seeds. Each is chosen in proportion to its odds.
 var workloads = []workload{
 	{feature{"backlog", 6, drawBacklog}, []string{
 		"trial", "engine-weights", "small-engines", "team-weights", "classes", "late-teams", "reserved-team", "idle-reserves",
@@ -33,7 +33,7 @@ var workloads = []workload{
 
 var takenByAll = []string{"cluster", "network-delay", "sglang", "discovery", "keepalive", "edge", "engine-priority", "cluster-secret", "operator", "large-pools", "joined-nodes", "hybrid"}
 
-// calmFeatures draw after the workload, and before the features that rough seeds have too.
+// calmFeatures are applied after the workload, and before the features that rough seeds use too.
 var calmFeatures = slices.Concat([]feature{
 	{"trial", 1.5, drawTrial},
 	{"engine-weights", 1, func(s *scenario, d dice) { oneOf(d, s.engines...).keys["weight"] = 2 }},
@@ -44,18 +44,20 @@ var calmFeatures = slices.Concat([]feature{
 	}},
 }, backlogFeatures, conversationFeatures, agentFeatures, peakFeatures, fullFeatures)
 
-// clashes has the features that are left out of a seed which has drawn one of some others before.
+// clashes maps a feature to the features that it conflicts with. A seed skips the feature if it has
+// already drawn one of those.
 var clashes = map[string][]string{
-	// With these a team's backlog can outlast the short --queue-wait of old-turns.
+	// With these features, a team's backlog can outlast the short --queue-wait of old-turns.
 	"old-turns": {"trial", "late-teams", "reserved-team", "idle-reserves", "adapter-team"},
 	"flex-team": {"old-turns"},
-	// Each sets --session-wait.
+	// Both features set --session-wait.
 	"no-wait": {"default-wait"},
-	// Under auto, half of the turns could be held, so that it depends on chance whether any is.
+	// With the picker and --session-wait auto, only half of the turns could be queued, so chance
+	// would decide whether any is.
 	"picker": {"default-wait"},
-	// Each sets the time of a step.
+	// Both features set the duration of a decode step.
 	"long-replies": {"long-answers"},
-	// Together these could reserve all slots.
+	// Together these features could reserve all slots.
 	"adapter-team": {"reserved-team", "trial"},
 }
 
@@ -70,7 +72,7 @@ func isWorkload(name string) bool {
 	return slices.ContainsFunc(workloads, func(w workload) bool { return w.name == name })
 }
 
-// drawCalmFeatures returns a workload, and some of the features that it takes.
+// drawCalmFeatures returns a random workload and some of the features that suit it.
 func drawCalmFeatures(d dice) []string {
 	var lots []workload
 	for _, w := range workloads {
@@ -95,7 +97,8 @@ func drawCalmFeatures(d dice) []string {
 	return names
 }
 
-// calmProfile has a cache that holds all prompts, and steps that take the same time under any load.
+// calmProfile is an engine whose cache holds all prompts, and whose steps take the same time under
+// any load.
 var calmProfile = engine.Profile{
 	Name: "calm", PrefillStep: calmStep, DecodeStep: calmStep, PerPromptToken: 50 * time.Microsecond,
 	KVTokens: 400_000, TokenBytes: 128 << 10, BlockTokens: 64, MaxBatchedTokens: 8192, MaxSeqs: 256,
@@ -112,14 +115,15 @@ func (s *scenario) setFleet(count int, profile engine.Profile) {
 	}
 }
 
-// addEngineLike adds an engine with the same profile.
+// addEngineLike adds an engine with the same model, profile and context length as other.
 func (s *scenario) addEngineLike(other *engineSpec) *engineSpec {
 	e := s.addEngine(other.model)
 	e.profile, e.context = other.profile, other.context
 	return e
 }
 
-// drawTrial adds a group with a share. Agents are all on one side, so that their number fits its caches.
+// drawTrial adds a canary group with a share of the traffic. With agents, the share is 0 or 100, so
+// that all agents use one group and their number matches that group's caches.
 func drawTrial(s *scenario, d dice) {
 	share := oneOf(d, 10, 50, 90)
 	size := d.between(1, 2)
@@ -149,15 +153,16 @@ type conversation struct {
 	sender
 	tenant *tenantSpec
 	model  string
-	name   string // of its session; "" for none
+	name   string // the session ID, or ""
 	system string // its system prompt; "" for none
-	// namesTimeout says that it tells its patience.
+	// namesTimeout makes the client send its timeout in a header.
 	namesTimeout bool
 	turns        []string
 	last         *request
 }
 
-// talk sends the next turn, which gets an answer of so many tokens, with the engine's count of them.
+// talk sends the conversation's next turn. It asks for the given number of output tokens, and for
+// the engine's usage counts.
 func (w *world) talk(d dice, c *conversation, text string, tokens int) *request {
 	r := w.newRequest(d)
 	r.tenant, r.model, r.previous = c.tenant, c.model, c.last
@@ -180,7 +185,7 @@ func (w *world) talk(d dice, c *conversation, text string, tokens int) *request 
 	return r
 }
 
-// checkCalm has the checks that need a fleet without faults.
+// checkCalm runs the checks that need a fleet without faults.
 func (w *world) checkCalm() {
 	w.checkNoBlame()
 	for _, r := range w.requests {
@@ -190,7 +195,7 @@ func (w *world) checkCalm() {
 		}
 		w.expect(p, r.succeeded && len(r.visits) == 1 || r.left(), "%v", r)
 	}
-	if w.surge != nil { // the other checks know no clients that leave
+	if w.surge != nil { // the other checks can't handle clients that disconnect
 		w.checkPeak()
 		return
 	}

@@ -17,8 +17,9 @@ const (
 	updating   = "updating"
 )
 
-// drawGroups puts some engines into a trial. A side without a share takes no request that another has refused, so
-// the shares 0 and 100 are for runs in which no engine has a reason to.
+// drawGroups puts some engines into a canary group. A group with a share of 0 does not take over
+// requests that the other group has rejected. So the shares 0 and 100 are only drawn for runs in
+// which no engine has a reason to reject a request.
 func drawGroups(s *scenario, d dice) {
 	for i, e := range s.engines {
 		if i == 0 || d.chance(0.3) {
@@ -37,8 +38,9 @@ func drawGroups(s *scenario, d dice) {
 	s.start(d, (*world).talkBehindExamples)
 }
 
-// talkInTrial holds conversations whose turns go through any node and entry point. Some have no name. The others are named by
-// the operator's header, and their first message changes.
+// talkInTrial runs conversations whose turns go through random nodes and entry points, and checks
+// that each stays in one group. Some conversations have no session ID. The others send their ID in
+// the --session-header, and change their first message in every turn.
 func (w *world) talkInTrial(d dice) {
 	w.repeat(d, 2*time.Second, func(d dice) {
 		turns, named := []string{d.words(d.between(20, 2000))}, d.chance(0.3)
@@ -60,8 +62,9 @@ func (w *world) talkInTrial(d dice) {
 	})
 }
 
-// talkBehindExamples plays an application that puts the same examples before each user's text. Its first questions
-// teach the nodes that. A node that starts or is cut off may not know it for a while.
+// talkBehindExamples simulates an application that puts the same few-shot examples before each
+// user's text. The nodes learn that pattern from its first requests. A node that has just started
+// or was disconnected may not know the pattern yet, so the check is skipped after a node change.
 func (w *world) talkBehindExamples(d dice) {
 	examples := []string{d.words(50), "yes", d.words(50), "no"}
 	var first *request
@@ -94,7 +97,8 @@ func (w *world) talkBehindExamples(d dice) {
 	}
 }
 
-// checkOneGroup wants all turns in one group, unless a side had no engine that was sure to take them.
+// checkOneGroup checks that all turns went to the same group. It skips the check if one of the
+// groups had no engine that was healthy and able to serve the turns.
 func (w *world) checkOneGroup(turns []*request) {
 	whole := span{turns[0].from, w.now()}.widened(recoveryTime, 0)
 	hasSoundEngine := map[any]bool{}
@@ -122,7 +126,8 @@ func (w *world) checkOneGroup(turns []*request) {
 	w.expect(promiseSide, len(groups) <= 1, "%v", turns)
 }
 
-// updateWeights gives vLLM new weights as a trainer does, through any nodes, for longer than --lost-after may be.
+// updateWeights updates vLLM's weights as an RL trainer does, with commands through random nodes.
+// The update may take longer than --lost-after.
 func (w *world) updateWeights(d dice) {
 	time.Sleep(d.duration(time.Second, busyTime/2))
 	if w.has("sglang") {
@@ -134,7 +139,7 @@ func (w *world) updateWeights(d dice) {
 		began := w.now()
 		if _, paused := w.command(d, "/pause?mode=keep&model="+mainModel, ""); paused {
 			if _, updated := w.command(d, "/update_weights?model="+mainModel, update); !updated {
-				time.Sleep(takes) // the engines go on with an update whose node has stopped
+				time.Sleep(takes) // the engines continue an update even if the node that sent it has stopped
 			}
 		}
 		_, resumed := w.command(d, "/resume?model="+mainModel, "")
@@ -142,7 +147,7 @@ func (w *world) updateWeights(d dice) {
 			if e.model != mainModel || resumed && !w.hadFault(e, began) {
 				continue
 			}
-			// The engine may have missed the command, or get the pause late.
+			// The engine may have missed the resume command, or may receive the pause late.
 			w.await(time.Hour, func() bool { return !e.busy.Load() })
 			time.Sleep(time.Second)
 			e.order(http.MethodPost, "/resume", "")
@@ -156,15 +161,16 @@ func (w *world) updateWeights(d dice) {
 	steps()
 }
 
-// hadFault reports whether something other than an update has met the engine since a time.
+// hadFault reports whether the engine has had an incident other than a weight update since the
+// given time.
 func (w *world) hadFault(e *engineHost, since time.Duration) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.ContainsFunc(w.incidents, func(i *incident) bool { return i.host == e.id && i.what != updating && i.to >= since })
 }
 
-// checkUpdates wants no request ended as stalled by an engine whose only incidents were updates. A node that
-// starts in the midst of one may miss it.
+// checkUpdates checks that no request was ended as stalled on an engine whose only incidents were
+// weight updates. A node that starts during an update may not know of it, so that case is exempt.
 func (w *world) checkUpdates() {
 	for _, r := range w.requests {
 		if len(r.visits) == 0 {

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// reportedTokens returns the prompt and output tokens that an engine has reported in an answer. It reads the
-// answer as JSON, apart from the gateway's scanner.
+// reportedTokens returns the sum of the prompt and output tokens that an engine reported in a
+// response. It decodes the JSON itself, so that it does not depend on the gateway's scanner.
 func reportedTokens(answer []byte) int64 {
 	type usage struct {
 		Prompt      int64 `json:"prompt_tokens"`
@@ -35,8 +35,8 @@ func reportedTokens(answer []byte) int64 {
 	return max(prompt+output, total)
 }
 
-// checkAccounts compares each tenant's tokens in the metrics with the engines' answers. A whole answer must be
-// counted, and one that did not reach its client may be.
+// checkAccounts compares each tenant's tokens in the metrics with the usage that the engines
+// reported. A complete response must be counted. One that did not reach its client may be counted.
 func (w *world) checkAccounts() {
 	type account struct {
 		gateway *gateway

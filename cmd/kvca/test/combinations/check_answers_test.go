@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// accessLine is what the checks read of the access log.
+// accessLine has the fields of an access log line that the checks read.
 type accessLine struct {
 	ID       string `json:"request_id"`
 	Status   int
@@ -32,7 +32,7 @@ type accessLine struct {
 	OutputEstimated bool `json:"output_estimated"`
 }
 
-// checkHistory runs when all nodes have stopped.
+// checkHistory checks the recorded requests and the logs, after all nodes have stopped.
 func (w *world) checkHistory() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -69,8 +69,9 @@ func (w *world) checkHistory() {
 	w.countOutcomes()
 }
 
-// metClosedPicker reports whether Envoy had the request just as the node began to stop, or lost its stream
-// together with the picker's last answer, at --drain-timeout.
+// metClosedPicker reports whether a request through Envoy raced with a node's shutdown. Either it
+// arrived just as the node began to stop, or Envoy's stream to the picker was closed at
+// --drain-timeout and the picker's last message was lost.
 func (w *world) metClosedPicker(r *request) bool {
 	if r.entryPoint != viaPicker {
 		return false
@@ -81,8 +82,9 @@ func (w *world) metClosedPicker(r *request) bool {
 	return r.status == 0 && r.lines[0].Code == "shutting_down"
 }
 
-// checkTransfers asks the engines for legs that do not fit. SGLang's pairs refuse what can't be split, as the
-// manual says.
+// checkTransfers checks that the simulated engines saw no mismatched prefill and decode requests.
+// One violation is expected: as the manual says, SGLang's prefill and decode engines reject a
+// request that can't be disaggregated.
 func (w *world) checkTransfers() {
 	if w.has("roles") {
 		w.judge(promiseTransfer)
@@ -99,7 +101,8 @@ func (w *world) checkTransfers() {
 	}
 }
 
-// readLogs gives each request its lines of a node's access log, and looks for errors in the other log.
+// readLogs attaches the lines of a node's access log to their requests, and checks the node's main
+// log for errors.
 func (w *world) readLogs(g *gateway) {
 	lines := 0
 	for text := range strings.Lines(g.accessLog.String()) {
@@ -109,7 +112,7 @@ func (w *world) readLogs(g *gateway) {
 		if n, err := strconv.Atoi(strings.TrimPrefix(line.ID, "request-")); err == nil && strings.HasPrefix(line.ID, "request-") {
 			r := w.requests[n]
 			r.lines = append(r.lines, line)
-			r.gateway = g // a connection to a node that had stopped may have reached its next run
+			r.gateway = g // a connection meant for a stopped node may have reached the restarted node
 		}
 	}
 	if counted := g.sum("kvca_requests_total"); g.metrics != "" && int(counted) != lines {
@@ -126,7 +129,7 @@ func (w *world) readLogs(g *gateway) {
 func (w *world) checkLogged(r *request) {
 	w.judge(promiseOnce)
 	switch {
-	case len(r.lines) == 0 && r.left(): // perhaps before the node had it
+	case len(r.lines) == 0 && r.left(): // the client may have disconnected before the node got the request
 	case len(r.lines) != 1:
 		w.fail(promiseOnce, "%v", r)
 	case r.err == nil && r.status != http.StatusOK && r.status != r.lines[0].Status:
@@ -134,7 +137,7 @@ func (w *world) checkLogged(r *request) {
 	}
 }
 
-// checkOutcome compares what the client got with what engines have sent.
+// checkOutcome compares what the client received with what the engines sent.
 func (w *world) checkOutcome(r *request) {
 	if r.left() {
 		return
@@ -148,11 +151,11 @@ func (w *world) checkOutcome(r *request) {
 		w.fail(promiseRights, "it was not refused: %v", r)
 	case r.succeeded:
 		w.judge(promiseService)
-	case r.status == 0 && len(r.body) > 64<<10 && len(r.visits) == 0 && len(r.lines) == 1 && r.lines[0].Code != "": // refused during its upload
+	case r.status == 0 && len(r.body) > 64<<10 && len(r.visits) == 0 && len(r.lines) == 1 && r.lines[0].Code != "": // rejected during its upload
 	case !r.hasEnginesFailure() && r.gatewayCode() == "":
 		w.fail(promiseAnswer, "%v", r)
 	case slices.Contains(r.refusals, r.finalStatus()):
-	case !w.calm: // checkCalm excuses nothing
+	case !w.calm: // in a calm seed, checkCalm accepts no failure
 		w.checkExcuse(r)
 	}
 }
@@ -162,7 +165,7 @@ func (r *request) finalStatus() int {
 	if r.status != http.StatusOK || len(r.lines) != 1 {
 		return r.status
 	}
-	if r.lines[0].Status == http.StatusOK && bytes.Contains(r.answer, []byte("longer than the")) { // SGLang refuses in a stream
+	if r.lines[0].Status == http.StatusOK && bytes.Contains(r.answer, []byte("longer than the")) { // SGLang rejects a long prompt inside the stream
 		return http.StatusBadRequest
 	}
 	return r.lines[0].Status
@@ -174,7 +177,8 @@ var (
 	answerID   = regexp.MustCompile(`"id": ?"[^"]+"`)
 )
 
-// alternatives are patterns that each begin with plain text. Package regexp finds those much faster than one pattern with "|".
+// alternatives is a list of patterns that each begin with a literal. Package regexp matches such
+// patterns much faster than one pattern with "|".
 type alternatives []*regexp.Regexp
 
 func anyOf(patterns ...string) (all alternatives) {
@@ -189,8 +193,9 @@ func (a alternatives) Match(text []byte) bool {
 	return slices.ContainsFunc(a, func(r *regexp.Regexp) bool { return r.Match(text) })
 }
 
-// hasWholeAnswer reports whether the client has the whole of a good answer that an engine gave to this request.
-// The answer of a decode engine loses its transfer parameters on the way.
+// hasWholeAnswer reports whether the client received a complete, successful response that an engine
+// produced for this request. The gateway removes the KV transfer parameters from a decode engine's
+// response, so such a response is matched by its ID.
 func (r *request) hasWholeAnswer() bool {
 	if r.status != http.StatusOK || r.err != nil || errorEvent.Match(r.answer) || abortedEnd.Match(r.answer) {
 		return false
@@ -201,7 +206,8 @@ func (r *request) hasWholeAnswer() bool {
 	})
 }
 
-// hasEnginesFailure reports whether the client has got what an engine, or the Envoy before it, made of this request.
+// hasEnginesFailure reports whether the client's error came from an engine, or from a proxy in
+// front of the engine, and not from the gateway.
 func (r *request) hasEnginesFailure() bool {
 	if r.entryPoint == viaPicker && bytes.HasPrefix(r.answer, []byte("upstream connect error")) {
 		return true
@@ -214,10 +220,10 @@ func (r *request) hasEnginesFailure() bool {
 			Error           struct{ Message string }
 			Message, Detail string
 		}
-		json.Unmarshal(v.answer, &refusal) // behind comments only its text is passed on
+		json.Unmarshal(v.answer, &refusal) // after keep-alive comments, only the error's message is forwarded
 		quoted, _ := json.Marshal(refusal.Error.Message + refusal.Message + refusal.Detail)
 		switch {
-		case r.err != nil: // a body that is no stream can't take an error event
+		case r.err != nil: // a non-streaming body can't carry an error event, so it is truncated
 			return !v.whole && bytes.HasPrefix(r.comparable(v, r.dueFrom(v)), r.comparable(v, r.answer))
 		case v.status >= 400 && r.status == http.StatusOK:
 			return len(quoted) > 2 && bytes.Contains(r.answer, quoted)
@@ -237,15 +243,15 @@ func (r *request) gatewayCode() string {
 		}
 	}
 	if r.api == responsesAPI && len(r.lines) == 1 && bytes.Contains(r.answer, []byte(`"code":"invalid_prompt"`)) {
-		return r.lines[0].Code // it stands for any refusal that a client must not repeat
+		return r.lines[0].Code // invalid_prompt stands for any rejection that a client must not retry
 	}
 	if r.err != nil && len(r.lines) == 1 && r.lines[0].Status == http.StatusOK && !bytes.Contains(r.answer, []byte("data:")) {
-		return "stream_broken" // of an answer that is no stream
+		return "stream_broken" // a truncated non-streaming response
 	}
 	return ""
 }
 
-// documentedErrors has the statuses of each code in the manual.
+// documentedErrors maps each error code in docs/errors.md to its HTTP statuses.
 var documentedErrors = sync.OnceValue(func() map[string][]int {
 	page, err := os.ReadFile("../../../../docs/errors.md")
 	if err != nil {
@@ -259,7 +265,8 @@ var documentedErrors = sync.OnceValue(func() map[string][]int {
 	return codes
 })
 
-// checkVisits looks at what engines have got of a request, and when.
+// checkVisits checks the headers and the body that engines received for a request, and when they
+// received them.
 func (w *world) checkVisits(r *request) {
 	for _, v := range r.visits {
 		var body struct {
@@ -267,7 +274,7 @@ func (w *world) checkVisits(r *request) {
 			Salt  string `json:"cache_salt"`
 			Knob  any    `json:"engine_knob"`
 		}
-		json.Unmarshal(v.body, &body) // a malformed one has nothing forbidden
+		json.Unmarshal(v.body, &body) // a malformed body has no forbidden field
 		t, isProvider := r.tenant, v.engine.keys["kind"] == "provider"
 		w.judge(promiseRights)
 		switch {
@@ -286,8 +293,8 @@ func (w *world) checkVisits(r *request) {
 	}
 }
 
-// isSaltOf reports whether a salt may be the tenant's: the salt in the keys file, or one that no
-// other tenant has had and that all nodes agree on.
+// isSaltOf reports whether a cache salt is valid for the tenant. It must be the salt in the keys
+// file, or else a salt that all nodes agree on and that no other tenant has used.
 func (w *world) isSaltOf(t *tenantSpec, salt string) bool {
 	if t.Salt != "" || salt == "" {
 		return salt == t.Salt && (salt != "" || w.ever("share-caches", true))
@@ -301,7 +308,8 @@ func mayUse(t *tenantSpec, model string) bool {
 	return t == nil || t.Models == nil || slices.Contains(t.Models, model)
 }
 
-// checkControl looks for a visit that an operator's command should have prevented.
+// checkControl checks that a request did not reach an engine after an operator aborted the request,
+// or drained or removed the engine.
 func (w *world) checkControl(r *request, v *visit) {
 	if r.api == nil || !r.api.computes || r.gateway == nil || r.gateway.killed || w.hadIncident(v.engine.id, span{r.from, v.from}, "frozen") {
 		return

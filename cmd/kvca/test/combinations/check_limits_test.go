@@ -11,20 +11,22 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// estimate is at least the tokens that a request is booked with, or costs if no engine counts them.
+// estimate returns an upper bound on the tokens that the gateway books for the request, or charges
+// if no engine reports usage.
 func (r *request) estimate() int64 { return int64(len(r.body))/4 + 100 }
 
-// longestExpectedAnswer is more than the gateway books for any answer of these clients, in tokens.
+// longestExpectedAnswer is an upper bound on the output tokens that the gateway books for any
+// request of these clients.
 const longestExpectedAnswer = 300
 
-// cost is the most that the request may be charged.
+// cost returns the maximum number of tokens that the request may be charged.
 func (r *request) cost() int64 {
 	worked := slices.ContainsFunc(r.visits, func(v *visit) bool { return v.status == http.StatusOK && len(v.answer) > 0 })
 	switch {
 	case len(r.lines) == 1 && r.lines[0].Prompt > 0 && !r.lines[0].PromptEstimated && worked:
 		return r.lines[0].Prompt + r.lines[0].Output
 	case worked && r.pinned:
-		return r.estimate() + 500 // the stored prompt
+		return r.estimate() + 500 // plus the stored prompt
 	case worked:
 		return 2 * r.estimate() // a query may be scored against two documents
 	case len(r.lines) == 1 && r.lines[0].Attempts > 0 && (r.left() || r.entryPoint == viaPicker && r.err != nil):
@@ -49,8 +51,8 @@ func (w *world) checkPayment() {
 	}
 }
 
-// wasNearLimit reports whether the tenant's traffic can explain a refusal. Each node of a cluster has a
-// part of the budget, so a node may refuse early.
+// wasNearLimit reports whether the tenant's traffic can explain a rate limit error. Each node of a
+// cluster has only a part of the tenant's budget, so a node may reject a request early.
 func (w *world) wasNearLimit(r *request) bool {
 	t := r.tenant
 	if t == nil {
@@ -61,14 +63,15 @@ func (w *world) wasNearLimit(r *request) bool {
 	}
 	return w.wasAtConcurrencyLimit(r) || w.wasNearRate(r, t.Limits.Requests, func(*request) float64 { return 1 }) ||
 		w.wasNearRate(r, t.Limits.Tokens, func(other *request) float64 {
-			if other.to+spreadTime > r.from { // its estimate may still be booked
+			if other.to+spreadTime > r.from { // the other request's estimate may still be booked
 				return float64(max(other.estimate()+longestExpectedAnswer, other.cost()))
 			}
 			return float64(other.cost())
 		})
 }
 
-// wasAtConcurrencyLimit reports whether the tenant's other requests can explain a wait or a refusal.
+// wasAtConcurrencyLimit reports whether the tenant had enough concurrent requests to explain why
+// this one waited or was rejected.
 func (w *world) wasAtConcurrencyLimit(r *request) bool {
 	t := r.tenant
 	if t == nil {
@@ -84,7 +87,8 @@ func (w *world) wasAtConcurrencyLimit(r *request) bool {
 	return w.wasNearOwnLimit(r) || isReached(t.Limits) || isReached(t.PerModel[mainModel]) || isReached(t.PerModel[spareModel])
 }
 
-// wasNearRate reports whether the tenant has used half of a rate over some time before the refusal.
+// wasNearRate reports whether the tenant used at least half of a node's part of the rate in some
+// time window before the request was rejected.
 func (w *world) wasNearRate(r *request, rate float64, use func(*request) float64) bool {
 	if rate == 0 {
 		return false
@@ -103,7 +107,7 @@ func (w *world) wasNearRate(r *request, rate float64, use func(*request) float64
 	return false
 }
 
-// answering returns the visit that has given a successful request its answer, or nil.
+// answering returns the engine visit that produced a successful request's response, or nil.
 func (w *world) answering(r *request) *visit {
 	if !r.succeeded || r.api == nil || !r.api.computes {
 		return nil
@@ -116,7 +120,8 @@ func (w *world) answering(r *request) *visit {
 	return nil
 }
 
-// peak returns the most answers that were in the making at once, of those that count, while no node changed.
+// peak returns the peak number of concurrent responses that match the filter counts, and the time
+// of that peak. It ignores requests that overlap with a node change.
 func (w *world) peak(counts func(*request, *visit) bool) (most int, at time.Duration) {
 	var visits []*visit
 	for _, r := range w.requests {
@@ -157,7 +162,8 @@ func (w *world) checkLimits() {
 	}
 }
 
-// checkConcurrency is for one model, or for all if model is "".
+// checkConcurrency checks a tenant's concurrency limit for one model, or for all models if model is
+// "".
 func (w *world) checkConcurrency(t *tenantSpec, model string, limit int) {
 	most, at := w.peak(func(r *request, _ *visit) bool {
 		return r.tenant == t && (model == "" || len(r.lines) == 1 && r.lines[0].Model == model)
@@ -167,7 +173,8 @@ func (w *world) checkConcurrency(t *tenantSpec, model string, limit int) {
 	}
 }
 
-// leastTokens is no more than a served request counts for in its tenant's limit.
+// leastTokens returns a lower bound on what a served request counts toward its tenant's token
+// limit.
 func (r *request) leastTokens() float64 {
 	if r.api == nil || !r.api.computes {
 		return 0
@@ -175,13 +182,15 @@ func (r *request) leastTokens() float64 {
 	return max(float64(len(r.body))/4-100, 0) * cmp.Or(r.tenant.Limits.CachedWeight, 1)
 }
 
-// abortedBeforeOutput reports whether an operator's abort has left the request's answer empty. That costs no tokens.
+// abortedBeforeOutput reports whether an operator aborted the request before it had any output.
+// Such a request costs no tokens.
 func (w *world) abortedBeforeOutput(r *request) bool {
 	return r.api != nil && r.api.generates && !answerText.Match(r.answer) && w.hadIncident("", r.widened(onItsWay, 0), aborting)
 }
 
-// checkRate compares each stretch of a tenant's served requests with a rate. It holds within 5 %, beside the
-// burst, another if a node changed, a request by which each node may overdraw its part, and one more as a margin.
+// checkRate checks a rate limit over every run of consecutive requests that the tenant was served.
+// It allows the rate plus 5 %, one burst (two after a node change), one extra request per node,
+// because each node may overdraw its part of the limit, and one spare request.
 func (w *world) checkRate(p promise, t *tenantSpec, rate float64, use func(*request) float64) {
 	served := slices.DeleteFunc(slices.Clone(w.requests), func(r *request) bool {
 		return r.tenant != t || !r.succeeded || w.nodeChanged(r.span) || w.abortedBeforeOutput(r)
@@ -212,8 +221,8 @@ func (w *world) checkRate(p promise, t *tenantSpec, rate float64, use func(*requ
 	w.expectAtMost(p, worstUse, worstLimit, "what %s was served from %v, at %v a second", t.Name, worst, rate)
 }
 
-// side is the engines that share slots: the engines of one model and group. The group is nil for
-// the rest, and anyGroup for both sides together.
+// side is a set of engines that share their slots: the engines of one model and one group. The
+// group is trialGroup for the canary group, nil for the engines outside it, and anyGroup for both.
 type side struct {
 	model string
 	group any
@@ -225,14 +234,16 @@ func (s side) has(e *engineHost) bool {
 	return e.model == s.model && (s.group == anyGroup || e.keys["group"] == s.group)
 }
 
-// tookOver reports whether a visit may have had a slot of the other side, whose engine failed before it was routed.
+// tookOver reports whether a visit may have used a slot of the other group. That happens if an
+// engine of the other group failed between the request's admission and its routing.
 func (w *world) tookOver(s side, v *visit) bool {
 	return slices.ContainsFunc(w.fleet, func(e *engineHost) bool {
 		return e.model == s.model && !s.has(e) && w.hadIncident(e.id, span{v.from, v.from}.widened(recoveryTime, time.Millisecond))
 	})
 }
 
-// checkSlots compares the answers of a side's engines with --max-active.
+// checkSlots checks the peak number of concurrent responses on a set of engines against
+// --max-active.
 func (w *world) checkSlots(s side) {
 	maxActive := 0
 	for _, value := range w.values("max-active", "0") {
@@ -248,12 +259,13 @@ func (w *world) checkSlots(s side) {
 		if s.has(e) {
 			slots += maxActive * max(weight, 1)
 		}
-		if s.has(e) && e.adapters != nil { // an adapter has room there while other engines are above their share
+		if s.has(e) && e.adapters != nil { // count it twice: adapter requests may fill it even if the other engines already use all the group's slots
 			slots += maxActive * max(weight, 1)
 		}
 	}
 	most, at := w.peak(func(r *request, v *visit) bool {
-		// What a troubled engine holds takes no slots from the others. A pinned request needs only its own engine's.
+		// Requests on an engine with an incident don't use the other engines' slots. A request that
+		// must go to the engine with its previous_response_id needs a slot only on that engine.
 		return s.has(v.engine) && !w.tookOver(s, v) && !w.hadIncident(v.engine.id, v.span) && !r.retriedByEnvoy() && !r.pinned
 	})
 	if most > 0 {

@@ -6,9 +6,10 @@ import (
 	"time"
 )
 
-// checkClasses counts the requests of later classes that went ahead of a waiter, to the engine that it got in the
-// end. The manual lets one do so, beside those that have a reserve or have waited for half of --queue-wait. Each
-// further node may admit one before it has heard of the waiter.
+// checkClasses checks, for each queued request, how many requests of lower priority classes
+// overtook it on the engine that finally served it. The manual allows one, not counting requests
+// that have a reserve or have waited for half of --queue-wait. Each additional node may admit one
+// more before it learns of the queued request.
 func (h *sideHistory) checkClasses() {
 	old := h.longest("queue-wait", "30s") / 2
 	for _, t := range h.turns {
@@ -28,7 +29,8 @@ func (h *sideHistory) checkClasses() {
 	}
 }
 
-// checkShares compares the tenants of one class that have no reserve, and may use all engines.
+// checkShares checks fair sharing among the tenants of one priority class that have no reserve and
+// may use all engines.
 func (h *sideHistory) checkShares() {
 	equals := slices.DeleteFunc(slices.Clone(h.teams), func(t *team) bool { return t.workers != 0 })
 	for i, a := range equals {
@@ -39,7 +41,7 @@ func (h *sideHistory) checkShares() {
 	}
 }
 
-// slotTime is for how many seconds the tenant held slots within a span, divided by its weight.
+// slotTime returns the slot-seconds that the tenant used within s, divided by its weight.
 func (h *sideHistory) slotTime(tenant *tenantSpec, s span) (seconds float64) {
 	for _, t := range h.turns {
 		if t.tenant == tenant {
@@ -49,7 +51,7 @@ func (h *sideHistory) slotTime(tenant *tenantSpec, s span) (seconds float64) {
 	return seconds / tenant.weight()
 }
 
-// longestAnswer is in seconds.
+// longestAnswer returns the duration of the longest response, in seconds.
 func (h *sideHistory) longestAnswer() (longest float64) {
 	for _, t := range h.turns {
 		longest = max(longest, t.running.length().Seconds())
@@ -61,8 +63,9 @@ func waits(m moment, tenant *tenantSpec) bool {
 	return slices.ContainsFunc(m.waiting, ofTenant(tenant))
 }
 
-// checkWeights compares two tenants while both wait, after the time in which their first answers end. Slots are
-// given for whole answers, so each may be ahead by about one at either end of that span.
+// checkWeights checks that two tenants get slot time in proportion to their weights while both have
+// queued requests. It skips the time until their first responses end. A slot is granted for a whole
+// response, so a tenant may be ahead by about one response at each end of the period.
 func (h *sideHistory) checkWeights(a, b *tenantSpec) {
 	both := longestSpan(h.stretches(func(m moment) bool { return waits(m, a) && waits(m, b) }))
 	both.from += 10 * time.Second
@@ -74,8 +77,9 @@ func (h *sideHistory) checkWeights(a, b *tenantSpec) {
 		"the difference between %.1f s of %s and %.1f s of %s for each unit of weight, from %v", ofA, a.Name, ofB, b.Name, both)
 }
 
-// checkStarving looks at what the others got while a tenant waited and held no slot. They may catch up with the
-// answers that it was given at once: as many as its share of the slots, and three more.
+// checkStarving limits the slot time that the other tenants got while this tenant had queued
+// requests and no slot. They may catch up with the responses that this tenant was granted at once:
+// as many as its share of the slots, plus three.
 func (h *sideHistory) checkStarving(tenant *tenantSpec, equals []*team) {
 	gaps := h.stretches(func(m moment) bool { return waits(m, tenant) && !slices.ContainsFunc(m.running, ofTenant(tenant)) })
 	for _, gap := range gaps {

@@ -5,9 +5,10 @@ import (
 	"strconv"
 )
 
-// checkReserves compares the answers for tenants without a reserve with the slots that are left to them. Unlike
-// --max-active alone, that holds exactly in a cluster too. A request uses its tenant's reserve also on a prefill
-// engine or a troubled one, where it takes no slot, so the others may have more then.
+// checkReserves checks that tenants without a reserve run no more requests than there are
+// unreserved slots. Unlike --max-active alone, this limit is exact in a cluster too. A request on a
+// prefill engine or on an engine with an incident uses its tenant's reserve without taking a slot.
+// The other tenants may then run more, so those cases are skipped.
 func (w *world) checkReserves(s side) {
 	values := w.values("max-active", "0")
 	maxActive, _ := strconv.Atoi(values[0])
@@ -22,7 +23,7 @@ func (w *world) checkReserves(s side) {
 			percents = append(percents, t.Reserved)
 		}
 	}
-	if len(percents) == 0 || w.has("roles") || s.group == anyGroup { // each side rounds its own reserves
+	if len(percents) == 0 || w.has("roles") || s.group == anyGroup { // each group rounds its own reserves
 		return
 	}
 	slots := 0
@@ -43,7 +44,7 @@ func (w *world) checkReserves(s side) {
 	}
 }
 
-// unreserved returns how many slots the reserves leave: one at least.
+// unreserved returns the number of slots that are not reserved, which is at least one.
 func unreserved(slots int, percents []int) int {
 	sum := 0
 	for _, percent := range percents {

@@ -10,13 +10,14 @@ import (
 	"time"
 )
 
-// restTime is how long a node may hold something after the last request: a paused session keeps its place
-// for a while.
+// restTime is how long a node may keep state after the last request. A paused session keeps its
+// cache reservation for a while.
 const restTime = 5 * time.Minute
 
-// checkRest waits until no node and no engine holds anything.
+// checkRest checks that all nodes and engines become idle within restTime, with no request,
+// reservation or session left.
 func (w *world) checkRest() {
-	if w.has("weight-update") { // an engine that has restarted lacks the update, and serves only once the operator says so
+	if w.has("weight-update") { // a restarted engine lacks the update, and stays out of service until the operator clears it
 		for _, g := range w.running() {
 			w.askAdmin(g, http.MethodPost, "/forget_weight_update?model="+mainModel, "")
 		}
@@ -38,7 +39,7 @@ func (w *world) checkRest() {
 	w.expect(promiseRest, atRest, "after %v: %s", restTime, strings.Join(held, "; "))
 }
 
-// holdings lists what differs from a node that has had no traffic.
+// holdings lists the counters in which the status differs from an idle node's.
 func (s nodeStatus) holdings(node string, engines int) (held []string) {
 	note := func(n int, what string) {
 		if n != 0 {
@@ -69,7 +70,8 @@ func (s nodeStatus) holdings(node string, engines int) (held []string) {
 	return held
 }
 
-// checkFreshRequests sends a new session to each node, entry point and model, one at a time. None may wait or fail.
+// checkFreshRequests sends a new session through each node and entry point, for a random model, one
+// at a time. None of these requests may wait or fail.
 func (w *world) checkFreshRequests() {
 	time.Sleep(recoveryTime)
 	d := newDice(w.seed, "fresh")
@@ -86,7 +88,8 @@ func (w *world) checkFreshRequests() {
 	}
 }
 
-// unlimitedTenant returns a tenant that may use all models and has no rates to wait for, or nil without tenants.
+// unlimitedTenant returns a tenant that may use all models and has no limits, or nil if there is no
+// such tenant.
 func (s *scenario) unlimitedTenant() *tenantSpec {
 	for _, t := range s.tenants {
 		if t.Limits == (limits{}) && t.Models == nil {
@@ -96,7 +99,8 @@ func (s *scenario) unlimitedTenant() *tenantSpec {
 	return nil
 }
 
-// freshWait is the longest wait of a fresh request, which may ask another node for its turn.
+// freshWait is the most seconds that a request may be queued on an idle fleet. It allows for asking
+// another node for admission.
 const freshWait = 0.1
 
 func (w *world) checkFresh(r *request) {
@@ -105,9 +109,10 @@ func (w *world) checkFresh(r *request) {
 	}
 }
 
-// readMetrics keeps each node's last metrics, and checks the gauges that status lacks.
+// readMetrics saves each node's final metrics, and checks that the gauges that status does not show
+// are back at zero.
 func (w *world) readMetrics() {
-	time.Sleep(time.Second) // a request is counted just after it has left the flight
+	time.Sleep(time.Second) // a request is counted just after it stops being in flight
 	for _, g := range w.running() {
 		_, text := w.askAdmin(g, http.MethodGet, "/metrics", "")
 		g.metrics = string(text)

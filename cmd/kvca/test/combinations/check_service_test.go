@@ -13,15 +13,16 @@ import (
 )
 
 const (
-	// onItsWay is how long a request may take from its routing to an engine.
+	// onItsWay is the longest time from routing a request to its arrival at an engine.
 	onItsWay = 300 * time.Millisecond
-	// spreadTime is by when all nodes know what one has been told.
+	// spreadTime is the longest time until all nodes know what one node has learned.
 	spreadTime = 2 * time.Second
-	// recoveryTime is by when an engine that is well again gets requests.
+	// recoveryTime is the longest time until a recovered engine gets requests again.
 	recoveryTime = 15 * time.Second
 )
 
-// values returns what an option has been set to over the run, as texts. def stands in where it was not set.
+// values returns, as strings, every value that an option has had during the run. It uses def where
+// the option was not set.
 func (w *world) values(option, def string) (values []string) {
 	for _, settings := range w.allSettings {
 		value := def
@@ -33,12 +34,12 @@ func (w *world) values(option, def string) (values []string) {
 	return values
 }
 
-// ever reports whether a feature has given an option that value.
+// ever reports whether an option has had the given value at any time in the run.
 func (w *world) ever(option string, value any) bool {
 	return slices.Contains(w.values(option, ""), fmt.Sprint(value))
 }
 
-// longest is the greatest value that a duration has had.
+// longest returns the largest value that a duration option has had during the run.
 func (w *world) longest(option, def string) (longest time.Duration) {
 	for _, value := range w.values(option, def) {
 		d, err := time.ParseDuration(value)
@@ -48,7 +49,8 @@ func (w *world) longest(option, def string) (longest time.Duration) {
 	return longest
 }
 
-// longestHold is the most for which --session-wait may have held a request. Under auto that takes a timeout which the client or the operator names.
+// longestHold returns the longest time that session admission may have queued a request. With
+// --session-wait auto, a request is queued only if the client or the operator specifies a timeout.
 func (w *world) longestHold(r *request) (longest time.Duration) {
 	for _, value := range w.values("session-wait", "auto") {
 		d, err := config.ParseSessionWait(value)
@@ -61,7 +63,7 @@ func (w *world) longestHold(r *request) (longest time.Duration) {
 	return longest
 }
 
-// queueWaits returns the waits that the queue may have allowed a request.
+// queueWaits returns the queue timeouts that may have applied to a request.
 func (w *world) queueWaits(r *request) (waits []time.Duration) {
 	if r.tenant != nil && r.tenant.QueueWait > 0 {
 		return []time.Duration{time.Duration(r.tenant.QueueWait) * time.Second}
@@ -78,7 +80,8 @@ func (w *world) queueWaits(r *request) (waits []time.Duration) {
 	return waits
 }
 
-// longestTime bounds a request: its hold, a wait for each attempt at two models, the incidents, and the engines' work.
+// longestTime returns an upper bound on a request's duration. It adds session admission, a queue
+// wait for each attempt at two models, all incidents, and the engines' work.
 func (w *world) longestTime(r *request) time.Duration {
 	limit := w.longestHold(r) + 6*slices.Max(w.queueWaits(r)) + time.Minute
 	for _, i := range w.incidents {
@@ -87,7 +90,8 @@ func (w *world) longestTime(r *request) time.Duration {
 	return limit
 }
 
-// incidentOf returns a host's incident in a span, or nil: one of those kinds, or any if none is named.
+// incidentOf returns an incident of the host that overlaps with s, or nil. If kinds are given, the
+// incident must be of one of them.
 func (w *world) incidentOf(host string, s span, kinds ...string) *incident {
 	for _, i := range w.incidents {
 		if i.host == host && i.overlaps(s) && (kinds == nil || slices.Contains(kinds, i.what)) {
@@ -101,7 +105,8 @@ func (w *world) hadIncident(host string, s span, kinds ...string) bool {
 	return w.incidentOf(host, s, kinds...) != nil
 }
 
-// nodeChange returns an incident by which the cluster's members were changing, or nil.
+// nodeChange returns an incident in which a node stopped or started during s or shortly before, or
+// nil.
 func (w *world) nodeChange(s span) *incident {
 	for _, i := range w.incidents {
 		if strings.HasPrefix(i.host, "gw-") && i.widened(0, recoveryTime).overlaps(s) {
@@ -136,9 +141,9 @@ func (e *engineSpec) serves(model string) bool {
 	return e.model == model || slices.Contains(e.adapters, model)
 }
 
-// fits reports whether a healthy engine has the request's path, and room for its prompt.
+// fits reports whether the engine serves the request's path and has a long enough context for it.
 func (e *engineSpec) fits(r *request) bool {
-	const overhead = 100 // tokens of the template and a short answer
+	const overhead = 100 // tokens of the chat template and a short response
 	hasPath := e.lacks != r.path && (r.api == nil || r.api.only == "" || r.api.only == "sglang" && e.sglang)
 	tokens := len(r.body)/4 + overhead + r.maxTokens()
 	if r.pinned {
@@ -147,7 +152,8 @@ func (e *engineSpec) fits(r *request) bool {
 	return hasPath && tokens < e.context
 }
 
-// canServe reports whether the model's engines, without some, can serve the request. SGLang's need a pair.
+// canServe reports whether the model's engines, except those in without, can serve the request.
+// Disaggregated SGLang needs both a prefill and a decode engine.
 func (w *world) canServe(r *request, model string, without []*engineHost) bool {
 	roles := map[engine.Role]bool{}
 	for _, e := range w.fleet {
@@ -158,7 +164,7 @@ func (w *world) canServe(r *request, model string, without []*engineHost) bool {
 	if roles[""] || w.protocol != engine.SGLangRooms && roles[engine.RoleDecode] {
 		return true
 	}
-	if w.protocol != engine.SGLangRooms { // a prefill engine answers only while no other is in service
+	if w.protocol != engine.SGLangRooms { // a prefill engine serves whole requests only while no decode engine is in service
 		return roles[engine.RolePrefill] && !slices.ContainsFunc(w.fleet, func(e *engineHost) bool {
 			return e.serves(model) && e.role == engine.RoleDecode && !slices.Contains(without, e)
 		})
@@ -170,12 +176,13 @@ func (w *world) maySplit(r *request) bool {
 	return r.entryPoint == viaHTTP && r.api != nil && r.api.generates && !r.pinned
 }
 
-// retriedByEnvoy reports whether Envoy went on to another address, which it got earlier, without asking.
+// retriedByEnvoy reports whether Envoy retried at a fallback address that the picker had returned
+// earlier. Envoy does that without asking the picker again.
 func (r *request) retriedByEnvoy() bool {
 	return r.entryPoint == viaPicker && (len(r.visits) > 1 || len(r.lines) == 1 && r.lines[0].Attempts > 1)
 }
 
-// beside returns the other requests that were under way at the same time.
+// beside returns the other requests that were in flight at the same time as r.
 func (w *world) beside(r *request) (others []*request) {
 	for _, other := range w.requests {
 		if other != r && other.gateway != nil && other.widened(0, onItsWay).overlaps(r.span) {
@@ -193,8 +200,8 @@ func (w *world) bytesBeside(r *request) int {
 	return bytes
 }
 
-// checkRetries wants no second visit at an engine that has refused the request. The legs of a split request have
-// rules of their own.
+// checkRetries checks that a request is not retried on an engine that has rejected it.
+// Disaggregated prefill has its own retry rules, and is not checked.
 func (w *world) checkRetries(r *request) {
 	for i, v := range r.visits {
 		if v.engine.role == "" && r.entryPoint == viaHTTP && !r.pinned && slices.Contains([]int{429, 502, 503, 504}, v.status) {
@@ -204,7 +211,8 @@ func (w *world) checkRetries(r *request) {
 	}
 }
 
-// checkIdleFleet looks at the last seconds of a request's first wait, in which --session-wait and the tenant's limits have no part.
+// checkIdleFleet checks that some engine was busy during the last seconds of a request's first wait
+// in the queue. It skips waits that --session-wait or the tenant's limits could explain.
 func (w *world) checkIdleFleet(r *request) {
 	end := r.to
 	if len(r.visits) > 0 {
@@ -216,15 +224,17 @@ func (w *world) checkIdleFleet(r *request) {
 	}
 }
 
-// stepsWith reports whether two engines are the same, or are paced as one because they take each step together.
+// stepsWith reports whether two engines are the same, or run in lockstep and are therefore paced as
+// one.
 func (e *engineHost) stepsWith(other *engineHost) bool {
 	name := e.keys["lockstep"]
 	return e == other || name != nil && name != "host" && name == other.keys["lockstep"]
 }
 
-// busyEngine returns what may have kept a request waiting throughout a span, or nil. That is a request on a healthy
-// engine of its model. It is an incident only if the request may have had no healthy engine: on its side, in a role
-// that it needs, or with its stored response.
+// busyEngine returns a reason why a request may have waited throughout s, or nil. The usual reason
+// is another request on a healthy engine of its model. An engine's incident counts only if it may
+// have left the request without a healthy engine: in its group, in a role that it needs, or with
+// its stored response.
 func (w *world) busyEngine(r *request, s span) fmt.Stringer {
 	model := w.realModel(r.model)
 	var healthy []*engineHost
@@ -256,7 +266,7 @@ func (w *world) busyEngine(r *request, s span) fmt.Stringer {
 	return nil
 }
 
-// visited reports whether the request has reached an engine before a time.
+// visited reports whether the request reached the engine before the given time.
 func (r *request) visited(e *engineHost, before time.Duration) bool {
 	return slices.ContainsFunc(r.visits, func(v *visit) bool { return v.engine == e && v.from < before })
 }

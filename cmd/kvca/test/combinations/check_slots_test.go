@@ -8,14 +8,15 @@ import (
 )
 
 const (
-	// lookEvery is the time between two moments at which the checks count an engine's requests.
+	// lookEvery is the interval at which the checks sample the running and queued requests.
 	lookEvery = 100 * time.Millisecond
-	// maxIdleTime is for how long a slot may stay free beside a waiter. A node may learn of it only from a peer's
-	// next report, or from the engine's next metrics.
+	// maxIdleTime is how long a slot may stay free while a request is queued. A node may learn of
+	// the free slot only from a peer's next report, or from the engine's next metrics.
 	maxIdleTime = 3 * time.Second
 )
 
-// turn is a request of a calm seed that an engine has served. It waited in a node until its visit began.
+// turn is a request of a calm seed that an engine has served. It counts as waiting until it reached
+// the engine.
 type turn struct {
 	*request
 	engine           *engineHost
@@ -25,10 +26,10 @@ type turn struct {
 func (s span) length() time.Duration          { return s.to - s.from }
 func (s span) contains(at time.Duration) bool { return s.from <= at && at < s.to }
 
-// within is for how many seconds s lies within another span.
+// within returns the number of seconds for which s overlaps with o.
 func (s span) within(o span) float64 { return max(min(s.to, o.to)-max(s.from, o.from), 0).Seconds() }
 
-// sideHistory is what the engines of one side have served.
+// sideHistory has the requests that one group of engines has served.
 type sideHistory struct {
 	*world
 	engines []*engineHost
@@ -37,7 +38,7 @@ type sideHistory struct {
 	moments []moment
 }
 
-// moment is who held a slot at one time, and who waited for one.
+// moment is one sample of the running and the queued requests.
 type moment struct {
 	at               time.Duration
 	running, waiting []turn
@@ -57,7 +58,8 @@ func ofTenant(tenant *tenantSpec) func(turn) bool {
 }
 func onEngine(e *engineHost) func(turn) bool { return func(t turn) bool { return t.engine == e } }
 
-// checkQueue judges each side of a calm seed with --max-active.
+// checkQueue checks the queue in a calm seed with --max-active, separately for the canary group and
+// for the other engines.
 func (w *world) checkQueue() {
 	for _, group := range []any{nil, trialGroup} {
 		h := w.historyOf(side{mainModel, group})
@@ -103,7 +105,7 @@ func (w *world) historyOf(s side) *sideHistory {
 	return h
 }
 
-// stretches returns the spans in which something held at every moment.
+// stretches returns the periods in which holds was true for every sample.
 func (h *sideHistory) stretches(holds func(moment) bool) (list []span) {
 	held := false
 	for _, m := range h.moments {
@@ -128,7 +130,8 @@ func longestSpan(list []span) (longest span) {
 	return longest
 }
 
-// checkSideSlots looks at the mean while requests wait, since a cluster may exceed the slots by a few in a burst.
+// checkSideSlots checks how far a group exceeds its slots while requests are queued. It uses the
+// mean, because a cluster may exceed the slots by a few in a burst.
 func (h *sideHistory) checkSideSlots() {
 	excess, looks := 0, 0
 	for _, m := range h.moments {
@@ -151,7 +154,8 @@ func (h *sideHistory) checkEngineSlots() {
 	}
 }
 
-// reserveOf is a tenant's part of the slots that it may use, not rounded.
+// reserveOf returns the size of a tenant's reserve in slots, not rounded. It is a percentage of the
+// slots that the tenant may use.
 func (h *sideHistory) reserveOf(t *tenantSpec) float64 {
 	slots := 0
 	for _, e := range h.engines {
@@ -162,7 +166,8 @@ func (h *sideHistory) reserveOf(t *tenantSpec) float64 {
 	return float64(slots*t.Reserved) / 100
 }
 
-// mayIdle is how many slots the reserves may keep free: what their tenants don't use, rounded up, and one more.
+// mayIdle returns how many slots may be free because of reserves: the unused reserves, rounded up,
+// plus one.
 func (h *sideHistory) mayIdle(m moment) int {
 	if !h.hasReserves() {
 		return 0
@@ -178,11 +183,12 @@ func (s *scenario) hasReserves() bool {
 	return slices.ContainsFunc(s.tenants, func(t *tenantSpec) bool { return t.Reserved > 0 })
 }
 
-// takesAnySlot reports whether a request has no reason to wait for a certain engine.
+// takesAnySlot reports whether a request has no reason to wait for a particular engine.
 func takesAnySlot(t turn) bool { return t.previous == nil && !t.pinned && t.model == mainModel }
 
-// checkIdleSlots looks for free slots beside a waiter. They are counted for the whole side, where one engine's
-// excess makes up for another's room, and for each engine.
+// checkIdleSlots checks that no slot stays free while a request is queued. It counts free slots in
+// two ways: for the whole group, where an overfull engine offsets another's free slots, and for
+// each engine.
 func (h *sideHistory) checkIdleSlots() {
 	ofSide := promiseSideBusy
 	if h.hasReserves() {
@@ -206,7 +212,7 @@ func (h *sideHistory) checkIdle(p promise, freeSlots func(moment) int) {
 	h.expectAtMost(p, idle.length().Seconds(), maxIdleTime.Seconds(), "seconds with a waiter beside a free slot, from %v; %v", idle, h.describe(idle.from))
 }
 
-// describe says who held the slots at a time.
+// describe lists the requests that held the slots at the given time.
 func (h *sideHistory) describe(at time.Duration) string {
 	m := h.moments[at/lookEvery]
 	text := fmt.Sprintf("%d wait for %d slots, and these run:", len(m.waiting), h.slots)
@@ -216,7 +222,8 @@ func (h *sideHistory) describe(at time.Duration) string {
 	return text
 }
 
-// checkReservedTurns wants no wait for a request that its tenant's reserve has room for, in whole slots.
+// checkReservedTurns checks that a request does not wait if its tenant's reserve has a whole slot
+// free for it.
 func (h *sideHistory) checkReservedTurns() {
 	for _, t := range h.turns {
 		if t.tenant == nil || t.tenant.Reserved == 0 {

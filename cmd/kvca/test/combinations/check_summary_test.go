@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// sendHopeless sends more requests than all other clients, and none can be answered although the fleet is well.
+// sendHopeless sends more requests than all other clients together. None of them can succeed,
+// although the fleet is healthy.
 func (w *world) sendHopeless(d dice) {
 	spoil := oneOf(d,
 		func(r *request) { r.body, r.refusals = []byte(`{"model":"unheard-of"}`), []int{http.StatusNotFound} },
@@ -23,9 +24,10 @@ func (w *world) sendHopeless(d dice) {
 	})
 }
 
-// checkSummary wants no node to say that all is well if most requests of the last minute got no whole answer.
+// checkSummary checks that no node's status summary says "well" if most requests of the last minute
+// got no complete response.
 func (w *world) checkSummary() {
-	const fewest = 10 // a few requests with a wrong key are no alarm
+	const fewest = 10 // a few requests with a wrong key must not raise an alarm
 	unanswered, all := w.countLastMinute()
 	if unanswered < fewest || 2*unanswered <= all {
 		return
@@ -38,8 +40,8 @@ func (w *world) checkSummary() {
 	}
 }
 
-// countLastMinute counts the requests that have ended at the running nodes. A node's minute has 50 to 60 s, so unanswered
-// has only those that it surely covers.
+// countLastMinute counts the requests that ended on the running nodes in the last minute. A node's
+// window is 50 to 60 s long, so unanswered counts only the failures that are certainly inside it.
 func (w *world) countLastMinute() (unanswered, all int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -56,12 +58,14 @@ func (w *world) countLastMinute() (unanswered, all int) {
 	return unanswered, all
 }
 
-// findingsOnTraffic are the kinds that the load or the settings of a calm seed may cause. All others blame an engine or a node.
+// findingsOnTraffic are the kinds of findings that the load or the settings of a calm seed may
+// cause. All other kinds report a faulty engine or node.
 var findingsOnTraffic = []string{"thrashing", "unfair_queue", "user_yields", "slow_tokens", "time_per_token_missed", "changing_prompt", "block_map_full", "group_share_missed"}
 
 var loggedFinding = regexp.MustCompile(`msg=finding kind=(\w+).*`)
 
-// checkNoBlame reads the logs, which have each finding that a node has had.
+// checkNoBlame checks that no node has reported a faulty engine or node. It reads the logs, which
+// list every finding that a node has had.
 func (w *world) checkNoBlame() {
 	w.judge(promiseNoBlame)
 	for _, g := range w.gateways {

@@ -13,7 +13,8 @@ import (
 
 var usageEvent = regexp.MustCompile(`(?m)^data: .*"choices": ?\[\].*\n\n`)
 
-// dueFrom returns what the client should get of an engine's answer: all but a usage that it has not asked for.
+// dueFrom returns what the client should receive of an engine's response: everything except a usage
+// event that the client did not ask for.
 func (r *request) dueFrom(v *visit) []byte {
 	if bytes.Contains(r.body, []byte(`"include_usage"`)) {
 		return v.answer
@@ -23,8 +24,9 @@ func (r *request) dueFrom(v *visit) []byte {
 
 var countsObject = regexp.MustCompile(`"(usage|meta_info)": ?\{(?:[^{}]|\{[^{}]*\})*\}`)
 
-// comparable returns an answer without its counts if the gateway hides other tenants' cached tokens in them. It does where salts have no
-// effect: at a provider, and at /v1/messages of the simulated version of vLLM.
+// comparable removes the usage counts from a response if the gateway rewrites them to hide cache
+// hits on other tenants' prompts. The gateway does that where cache salts have no effect: at a
+// provider, and at /v1/messages of the simulated version of vLLM.
 func (r *request) comparable(v *visit, answer []byte) []byte {
 	if v.engine.keys["kind"] != "provider" && r.path != "/v1/messages" {
 		return answer
@@ -32,10 +34,11 @@ func (r *request) comparable(v *visit, answer []byte) []byte {
 	return idSignature.ReplaceAll(countsObject.ReplaceAll(answer, nil), nil)
 }
 
-// idSignature ends the ID that a tenant gets for a provider's response.
+// idSignature matches the suffix that the gateway appends to the ID of a provider's response.
 var idSignature = regexp.MustCompile(`-kvca[0-9a-f]{16}`)
 
-// checkExactUsage wants the counts of a whole answer in the log, whether or not its client has asked for them.
+// checkExactUsage checks that the access log has the engine's token counts for a complete response,
+// whether or not the client asked for usage.
 func (w *world) checkExactUsage(r *request) {
 	v := w.answering(r)
 	if v == nil || len(r.lines) != 1 || len(r.visits) != 1 || len(w.incidents) > 0 || w.ever("keep-stream-options", true) {
@@ -45,7 +48,7 @@ func (w *world) checkExactUsage(r *request) {
 	w.expect(promiseExactUsage, line.Prompt+line.Output == reportedTokens(v.answer) && !line.PromptEstimated && !line.OutputEstimated, "%v", r)
 }
 
-// tokenSums are a tenant's reported prompts and outputs, and its estimates.
+// tokenSums has a tenant's reported prompt and output tokens, and its estimated tokens.
 type tokenSums struct {
 	Prompt    int64 `json:"prompt_tokens"`
 	Output    int64 `json:"output_tokens"`
@@ -68,7 +71,7 @@ func (s tokenSums) atMost(o tokenSums) bool {
 	return s.Prompt <= o.Prompt && s.Output <= o.Output && s.Estimated <= o.Estimated
 }
 
-// usageReading is the last minute of the running nodes, as status has shown it.
+// usageReading is the running nodes' usage in the last minute, as status showed it.
 type usageReading struct {
 	at      time.Duration
 	nodes   []*gateway
@@ -79,16 +82,17 @@ type usageReading struct {
 	}
 }
 
-// readUsage keeps the usage in status, once the traffic has ended.
+// readUsage saves the usage that status shows after the traffic has ended.
 func (w *world) readUsage() {
-	time.Sleep(time.Second) // a request is counted just after its client has left
+	time.Sleep(time.Second) // a request is counted just after its client has disconnected
 	status := struct{ Usage usageReading }{usageReading{at: w.now(), nodes: w.running()}}
 	_, answer := w.askAdmin(status.Usage.nodes[0], http.MethodGet, "/cluster/status", "")
 	w.must(json.Unmarshal(answer, &status))
 	w.locked(func() { w.usage = status.Usage })
 }
 
-// sumLogs adds up, by tenant, the lines of the requests that have ended at some nodes within a span.
+// sumLogs adds up, by tenant, the logged tokens of the requests that ended on the given nodes
+// within the given period.
 func (w *world) sumLogs(ended span, nodes ...*gateway) map[string]tokenSums {
 	sums := make(map[string]tokenSums)
 	for _, g := range nodes {
@@ -106,7 +110,8 @@ func (w *world) sumLogs(ended span, nodes ...*gateway) map[string]tokenSums {
 	return sums
 }
 
-// checkReportsAgree compares the access logs with the metrics and with status, cancelled and broken requests included.
+// checkReportsAgree checks that the access logs, the metrics and status have the same token counts,
+// including those for cancelled and failed requests.
 func (w *world) checkReportsAgree() {
 	for _, g := range slices.DeleteFunc(slices.Clone(w.gateways), func(g *gateway) bool { return g.metrics == "" }) {
 		for tenant, logged := range w.sumLogs(span{0, forever}, g) {
@@ -123,7 +128,7 @@ func (w *world) checkReportsAgree() {
 	for _, row := range u.Tenants {
 		shown[row.Name] = row.tokenSums
 	}
-	least := w.sumLogs(span{u.at - 49*time.Second, u.at - onItsWay}, u.nodes...) // a node's minute has 50 to 60 s
+	least := w.sumLogs(span{u.at - 49*time.Second, u.at - onItsWay}, u.nodes...) // a node's window is 50 to 60 s long
 	for tenant, most := range w.sumLogs(span{u.at - 61*time.Second, u.at + onItsWay}, u.nodes...) {
 		w.expect(promiseOneUsage, least[tenant].atMost(shown[tenant]) && shown[tenant].atMost(most),
 			"for %s, status has %+v, and the logs %+v to %+v", tenant, shown[tenant], least[tenant], most)

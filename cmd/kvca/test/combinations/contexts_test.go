@@ -7,10 +7,12 @@ import (
 	"strconv"
 )
 
-// shortModel is a first fallback, which takes only some of the prompts. No client asks for it.
+// shortModel is a first fallback model whose context is too short for some prompts. No client
+// requests it directly.
 const shortModel = "short"
 
-// drawContexts gives each engine one of three contexts. Questions have up to 3,300 tokens, and agents up to about 6,000.
+// drawContexts gives each engine one of three context lengths. Single prompts have up to 3,300
+// tokens, and agents' prompts up to about 6,000.
 func drawContexts(s *scenario, d dice) {
 	for _, e := range s.engines {
 		e.context = oneOf(d, 1000, 3000, cacheTokens)
@@ -28,7 +30,8 @@ func drawShortFallback(s *scenario, d dice) {
 	s.settings["fallback"] = append([]string{mainModel + "=" + shortModel}, others...)
 }
 
-// mayCrossVocabulary reports whether a request may go to a fallback, as far as its token ids decide that.
+// mayCrossVocabulary reports whether --same-vocabulary lets a request go to a fallback model. Only
+// requests that deal in token IDs are restricted.
 func (w *world) mayCrossVocabulary(r *request, model, other string) bool {
 	pairs, _ := w.settings["same-vocabulary"].([]string)
 	return r.path != "/tokenize" || slices.Contains(pairs, model+"="+other) || slices.Contains(pairs, other+"="+model)
@@ -36,19 +39,21 @@ func (w *world) mayCrossVocabulary(r *request, model, other string) bool {
 
 var maxTokensMember = regexp.MustCompile(`"max_(?:output_)?tokens":(\d+)`)
 
-// maxTokens is the request's limit on its answer, which engines count against their context; 0 for none.
+// maxTokens returns the request's output limit, or 0 if it has none. Engines count the limit
+// against their context length.
 func (r *request) maxTokens() int {
 	match := maxTokensMember.FindSubmatch(r.body)
 	if match == nil {
 		return 0
 	}
-	tokens, _ := strconv.Atoi(string(match[1])) // digits
+	tokens, _ := strconv.Atoi(string(match[1])) // the pattern matches only digits
 	return tokens
 }
 
 var tooLongText = anyOf(`maximum context length`, `longer than the`, `context_length_exceeded`)
 
-// checkLength judges a request that an engine has refused for its length, or that has left its model.
+// checkLength checks that a client is not told that its prompt is too long while an engine of its
+// model could take it. It also checks that token IDs don't come from another vocabulary.
 func (w *world) checkLength(r *request) {
 	model := w.realModel(r.model)
 	for _, v := range r.visits {
@@ -60,7 +65,7 @@ func (w *world) checkLength(r *request) {
 	if !wasRefused || r.pinned || r.left() {
 		return
 	}
-	// Behind Envoy, a request stays at the engine that it has reached.
+	// With the picker, Envoy does not retry such a request on another engine.
 	if r.entryPoint == viaPicker && r.visits[0].engine.serves(model) {
 		return
 	}

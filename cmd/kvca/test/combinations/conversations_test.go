@@ -6,15 +6,15 @@ import (
 	"time"
 )
 
-// chatPlan describes the people of the workload "conversations".
+// chatPlan describes the users of the workload "conversations".
 type chatPlan struct {
 	count, turns int
-	tokens       int // of the longest answer
+	tokens       int // the length of the longest response
 	// within is the time in which all conversations begin.
 	within time.Duration
 }
 
-// drawConversations has many short conversations on a fleet with room for them all.
+// drawConversations sets up many short conversations on a fleet with enough capacity for all.
 func drawConversations(s *scenario, d dice) {
 	s.setFleet(d.between(2, 3), calmProfile)
 	s.chats = &chatPlan{count: 70, turns: d.between(2, 3), tokens: 3, within: 40 * time.Second}
@@ -23,7 +23,7 @@ func drawConversations(s *scenario, d dice) {
 }
 
 var conversationFeatures = []feature{
-	{"long-answers", 1.2, func(s *scenario, d dice) { // they wait for slots
+	{"long-answers", 1.2, func(s *scenario, d dice) { // requests have to wait for slots
 		s.chats = &chatPlan{count: 20, turns: 3, tokens: 16, within: 5 * time.Second}
 		s.streaming = oneOf(d, 0, 0, 0.5)
 		s.settings["max-active"], s.settings["queue-wait"] = 2, "8m"
@@ -60,7 +60,8 @@ func (w *world) holdConversations(d dice) {
 }
 
 const (
-	// A metered team sends meteredRate requests a second, and may send meteredLimit. Each has under meteredTokens.
+	// A metered team sends meteredRate requests per second, and its limit is meteredLimit. Each
+	// request has fewer than meteredTokens tokens.
 	meteredRate, meteredLimit = 2, 3
 	meteredTokens             = 300
 )
@@ -70,7 +71,7 @@ func (w *world) sendWithinRates(d dice) {
 	var clients sync.WaitGroup
 	defer clients.Wait()
 	requests := 30 * meteredRate
-	if w.has("long-answers") { // they wait in the same queue
+	if w.has("long-answers") { // these requests share the queue with the slow ones
 		requests = 4 * meteredRate
 	}
 	for range requests {
@@ -80,7 +81,8 @@ func (w *world) sendWithinRates(d dice) {
 	}
 }
 
-// checkConversations judges where the turns of a calm seed were served.
+// checkConversations checks the routing of a calm seed's conversations: the canary group gets its
+// share, and follow-ups stay in their group and mostly on their engine.
 func (w *world) checkConversations() {
 	var begun, inTrial, followUps, moved int
 	for _, r := range w.requests {
@@ -112,7 +114,8 @@ func (w *world) checkConversations() {
 	}
 }
 
-// chanceOfCount is the chance that n fair draws give k hits, or a count that is further off in the same direction.
+// chanceOfCount returns the binomial tail probability of k hits in n trials with probability p. It
+// uses the smaller of the two tails.
 func chanceOfCount(k, n int, p float64) float64 {
 	logFactorial := func(n int) float64 {
 		value, _ := math.Lgamma(float64(n + 1))

@@ -23,7 +23,8 @@ func drawKeyRotation(s *scenario, d dice) {
 	s.start(d, (*world).rotateEngineKey)
 }
 
-// rotateEngineKey changes the engines' key without a drain. Envoy repeats no request after a 401, so behind it they take both keys.
+// rotateEngineKey changes the engines' API key without a drain. Envoy does not retry after a 401,
+// so if the run uses the picker, the engines accept both keys.
 func (w *world) rotateEngineKey(d dice) {
 	time.Sleep(d.duration(time.Second, busyTime/3))
 	nodetest.WriteFile(engineKeyFile, newEngineKey+"\n"+oldEngineKey)
@@ -42,7 +43,8 @@ func (w *world) rotateEngineKey(d dice) {
 	}
 }
 
-// takesKey checks the key of a request under /v1, as vLLM does. It removes the engine's own key, so that any other shows as a leak.
+// takesKey checks the API key of a request under /v1, as vLLM does. It removes the engine's own key
+// from the request, so that checkVisits can treat any remaining key as a leak.
 func (e *engineHost) takesKey(r *http.Request) bool {
 	var keys []string
 	e.w.locked(func() { keys = e.apiKeys })

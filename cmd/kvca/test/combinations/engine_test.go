@@ -19,12 +19,13 @@ import (
 
 const (
 	enginePort = 8000
-	// cacheTokens holds about three agents.
+	// cacheTokens is the size of a KV cache that holds about three agents.
 	cacheTokens = 12_000
 	stepTime    = 100 * time.Millisecond
 )
 
-// slowProfile makes an answer take seconds in few steps, which cost real time.
+// slowProfile makes a response take seconds in only a few steps, because each simulated step costs
+// real time.
 var slowProfile = engine.Profile{
 	Name: "slow", PrefillStep: stepTime, DecodeStep: stepTime, PerPromptToken: 150 * time.Microsecond,
 	KVTokens: cacheTokens, TokenBytes: 128 << 10, BlockTokens: 64, MaxBatchedTokens: 8192, MaxSeqs: 64,
@@ -35,16 +36,16 @@ type engineHost struct {
 	*engineSpec
 	w    *world
 	host *simtest.Host
-	// front is its proxy, or nil.
+	// front is the proxy in front of the engine, or nil.
 	front *http.Server
-	// busy keeps a second fault away.
+	// busy is set during a fault, so that no second fault starts.
 	busy atomic.Bool
 
 	// w.mu guards these.
-	server     *engine.Server // nil while it is dead
+	server     *engine.Server // nil while the engine is down
 	httpServer *http.Server
 	stop       func()
-	removed    bool // from the nodes' settings
+	removed    bool // removed from the nodes' settings
 	commands   []time.Duration
 }
 
@@ -56,7 +57,7 @@ type visit struct {
 	body   []byte
 	status int
 	answer []byte
-	// whole says that the handler has returned, with its connection open.
+	// whole is true if the handler returned while the connection was still open.
 	whole bool
 }
 
@@ -68,7 +69,7 @@ func (e *engineHost) start() {
 	cfg := engine.ServerConfig{
 		Model: e.model, Models: e.adapters, Profile: e.profile, MaxModelLen: e.context, Ranks: e.ranks, MarkEnds: true,
 		Attention: e.attention, CPUTier: e.cpuTier,
-		Seed: uint64(e.host.IP().As4()[3]) << 48, // so that no two engines invent the same id
+		Seed: uint64(e.host.IP().As4()[3]) << 48, // so that no two engines generate the same ID
 	}
 	if e.sglang {
 		cfg.SGLang = new(engine.SGLang)
@@ -97,7 +98,8 @@ func (e *engineHost) kill() {
 	}
 }
 
-// order sends the engine a request that passes no network, and returns its answer.
+// order sends a request directly to the engine, bypassing the network, and returns the response
+// body.
 func (e *engineHost) order(method, path, body string) []byte {
 	var server *engine.Server
 	e.w.locked(func() { server = e.server })
@@ -108,7 +110,7 @@ func (e *engineHost) order(method, path, body string) []byte {
 	return answer.Body.Bytes()
 }
 
-// requestMark is the number that a client writes at the end of its prompt.
+// requestMark matches the request number that a client appends to its prompt.
 var requestMark = regexp.MustCompile(`^#(\d+)#`)
 
 func (e *engineHost) observe(server *engine.Server) http.Handler {
@@ -136,7 +138,8 @@ func (e *engineHost) observe(server *engine.Server) http.Handler {
 	})
 }
 
-// noteArrival returns nil for a request that is the gateway's own.
+// noteArrival records a visit. It returns nil for a request that the gateway itself made, such as a
+// probe.
 func (e *engineHost) noteArrival(r *http.Request, body []byte) *visit {
 	w := e.w
 	w.mu.Lock()
@@ -144,7 +147,7 @@ func (e *engineHost) noteArrival(r *http.Request, body []byte) *visit {
 	if isFlush(r.URL.Path) {
 		e.commands = append(e.commands, w.now())
 	}
-	if strings.HasPrefix(r.URL.Path, "/abort_request") { // a frozen engine gets it long after its node has given up
+	if strings.HasPrefix(r.URL.Path, "/abort_request") { // a frozen engine receives the abort long after the node has timed out
 		w.incidents = append(w.incidents, &incident{aborting, "", span{w.now(), w.now()}})
 	}
 	number := r.Header.Get(numberHeader)
@@ -154,7 +157,7 @@ func (e *engineHost) noteArrival(r *http.Request, body []byte) *visit {
 		}
 	}
 	n, err := strconv.Atoi(number)
-	if err != nil || idSignature.ReplaceAllString(w.requests[n].path, "") != r.URL.Path { // the gateway may have the prompt tokenized
+	if err != nil || idSignature.ReplaceAllString(w.requests[n].path, "") != r.URL.Path { // the gateway may send the same prompt to /tokenize
 		return nil
 	}
 	if own, err := strconv.Atoi(r.Header.Get(numberHeader)); err == nil && w.requests[own].repeats == w.requests[n] {

@@ -10,10 +10,10 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// reloadTime is by when nodes have applied a changed file, with time to spare.
+// reloadTime is a generous bound on the time that nodes take to apply a changed file.
 const reloadTime = 6 * time.Second
 
-// engineFault makes an activity in which a fault meets an engine, once or twice.
+// engineFault returns an activity that applies a fault to a random engine, once or twice.
 func engineFault(fault func(*world, dice, *engineHost)) func(*world, dice) {
 	return func(w *world, d dice) {
 		for range d.between(1, 2) {
@@ -28,7 +28,7 @@ func engineFault(fault func(*world, dice, *engineHost)) func(*world, dice) {
 
 func aWhile(d dice) { time.Sleep(d.duration(time.Second, 12*time.Second)) }
 
-// failAs has the engine's requests fail in one of the ways of POST /sim/fail.
+// failAs makes the engine fail requests for a while, in the given mode of POST /sim/fail.
 func (w *world) failAs(d dice, e *engineHost, mode string) {
 	w.during(mode, e.id, func() {
 		e.order(http.MethodPost, "/sim/fail", fmt.Sprintf(`{"mode":%q,"count":%d}`, mode, oneOf(d, 1, 5, -1, -1)))
@@ -37,27 +37,27 @@ func (w *world) failAs(d dice, e *engineHost, mode string) {
 	})
 }
 
-// refuseForAWhile is for the failures after which a request moves on.
+// refuseForAWhile injects a failure after which the gateway retries on another engine.
 func (w *world) refuseForAWhile(d dice, e *engineHost) {
 	modes := []string{"429", "502", "503", "504", "refuse-before-headers"}
 	if e.sglang {
 		modes = append(modes, "full-queue", "waiting-timeout")
 	}
-	if e.role == engine.RolePrefill && w.protocol != engine.Mooncake { // whose answers never have parameters
+	if e.role == engine.RolePrefill && w.protocol != engine.Mooncake { // Mooncake's responses never have transfer parameters
 		modes = append(modes, "no-params")
 	}
-	if e.role == engine.RolePrefill && w.protocol != engine.NIXLPush && w.protocol != engine.Mooncake { // vLLM waits eight minutes for a push that is lost
+	if e.role == engine.RolePrefill && w.protocol != engine.NIXLPush && w.protocol != engine.Mooncake { // vLLM waits eight minutes for a lost push
 		modes = append(modes, "lose-transfer")
 	}
 	w.failAs(d, e, oneOf(d, modes...))
 }
 
-// failForAWhile is for the failures that reach the client.
+// failForAWhile injects a failure that reaches the client.
 func (w *world) failForAWhile(d dice, e *engineHost) {
 	w.failAs(d, e, oneOf(d, "500", "break-stream", "error-event"))
 }
 
-// failHealthForAWhile has an engine fail its health check, while it goes on serving.
+// failHealthForAWhile makes an engine fail its health check while it continues to serve.
 func (w *world) failHealthForAWhile(d dice, e *engineHost) {
 	w.during("unhealthy", e.id, func() {
 		e.order(http.MethodPost, "/sim/health", `{"healthy":false}`)
@@ -97,7 +97,8 @@ func (w *world) freezeForAWhile(d dice, e *engineHost) {
 	})
 }
 
-// hangForAWhile stops the scheduler behind a healthy API, until the engine is restarted.
+// hangForAWhile hangs the engine's scheduler while its API stays healthy, and later restarts the
+// engine.
 func (w *world) hangForAWhile(d dice, e *engineHost) {
 	w.during("hung", e.id, func() {
 		e.order(http.MethodPost, "/sim/fail", `{"mode":"hang","count":-1}`)
@@ -133,7 +134,7 @@ func (w *world) drainForAWhile(d dice, e *engineHost) {
 	})
 }
 
-// undrain reports whether a node has taken the command.
+// undrain asks a random node to undrain the engine, and reports whether the node accepted.
 func (w *world) undrain(d dice, e *engineHost) bool {
 	running := w.running()
 	if len(running) == 0 {
@@ -144,7 +145,7 @@ func (w *world) undrain(d dice, e *engineHost) bool {
 }
 
 func (w *world) removeForAWhile(d dice, e *engineHost) {
-	if w.has("discovery") && len(w.fleet) == 1 { // a source that lists nothing keeps its backends for a while
+	if w.has("discovery") && len(w.fleet) == 1 { // if service discovery returns an empty list, the backends are kept for a while
 		return
 	}
 	w.during("leaving", e.id, func() {
@@ -183,7 +184,7 @@ func (w *world) command(d dice, target, body string) (s span, succeeded bool) {
 	return s, status == http.StatusOK
 }
 
-// aborting is the incident of an abort, which has no host.
+// aborting is the kind of incident for an abort command. Such an incident has no host.
 const aborting = "abort"
 
 func (w *world) abortAll(d dice) {
@@ -217,7 +218,7 @@ func (w *world) flushCaches(d dice) {
 	})
 }
 
-// flushDirectly empties the caches as a trainer does that talks to the engines itself.
+// flushDirectly clears the engines' caches without telling the gateway, as an RL trainer may do.
 func (w *world) flushDirectly(d dice) {
 	w.repeat(d, 5*time.Second, func(dice) {
 		for _, e := range w.fleet {
@@ -229,7 +230,7 @@ func (w *world) flushDirectly(d dice) {
 // reloadedAlias exists only after a reload.
 const reloadedAlias = "reloaded"
 
-// reloadSettings changes what may change without a restart, and checks that the nodes follow.
+// reloadSettings changes options that can be reloaded, and checks that the nodes apply the change.
 func (w *world) reloadSettings(d dice) {
 	for range d.between(1, 2) {
 		time.Sleep(d.duration(time.Second, busyTime/2))
@@ -256,8 +257,8 @@ func (w *world) reloadSettings(d dice) {
 	w.send(d, r)
 }
 
-// reloadFirstKeys gives the keys file to nodes that have started without one. The checks want a tenant for each request, so this
-// comes before the traffic.
+// reloadFirstKeys adds the keys file to nodes that started without one. The checks expect a tenant
+// for each request, so this happens before the traffic starts.
 func (w *world) reloadFirstKeys() {
 	if w.has("late-keys") {
 		w.locked(func() { w.settings["keys-file"] = folder + keysFile })
@@ -286,7 +287,7 @@ var reloadable = []struct {
 	{"access-log-slow", []any{"0s", "1s"}},
 }
 
-// replaceNode ends a node in some way, and starts it again.
+// replaceNode stops a random node by calling end, and starts it again.
 func (w *world) replaceNode(d dice, what string, end func(*gateway)) {
 	time.Sleep(d.duration(time.Second, busyTime*2/3))
 	running := w.running()

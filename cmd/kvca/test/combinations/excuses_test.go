@@ -10,10 +10,11 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// excuse is what the manual gives as the reason for one request's failure. The zero value is no excuse.
+// excuse is a documented reason why a request may fail. The zero value means that there is none.
 type excuse struct {
 	reason string
-	// cause is the incident, the visit or the setting in this run. The history prints it beside the request.
+	// cause is the incident, visit or setting of this run that gave the reason. The history prints
+	// it with the request.
 	cause any
 }
 
@@ -24,7 +25,7 @@ func excuseIf(holds bool, reason string, cause any) excuse {
 	return excuse{}
 }
 
-// checkExcuse judges a request of a rough seed that has failed.
+// checkExcuse checks that a failed request of a rough seed has a documented reason to fail.
 func (w *world) checkExcuse(r *request) {
 	r.excused = w.findExcuse(r)
 	p := promiseService
@@ -43,7 +44,7 @@ func (w *world) findExcuse(r *request) excuse {
 	abort := w.incidentOf("", r.widened(onItsWay, 0), aborting)
 	stop := w.incidentOf(r.gateway.name, r.span)
 	isAllowed := mayUse(r.tenant, w.realModel(r.model))
-	// An aborted request is not tried again, whatever its engine ends it with.
+	// An aborted request is not retried, however its engine ends it.
 	endsByAbort := strings.Contains(string(r.answer), `"abort"`) || w.hadIncident("", span{r.to - onItsWay, r.to}, aborting)
 	switch {
 	case code == "response_not_found" && w.has("provider") && r.model == spareModel && w.nodeChanged(span{0, r.to}):
@@ -75,15 +76,16 @@ func (w *world) findExcuse(r *request) excuse {
 	return w.retryQueueExcuse(r)
 }
 
-// tenantLostAllEngines reports whether each engine with a model that the request's tenant may use had an incident.
+// tenantLostAllEngines reports whether every engine that the request's tenant may use had an
+// incident.
 func (w *world) tenantLostAllEngines(r *request) bool {
 	return !slices.ContainsFunc(w.fleet, func(e *engineHost) bool {
 		return mayUse(r.tenant, e.model) && !w.hadIncident(e.id, r.widened(recoveryTime, 0))
 	})
 }
 
-// fullQueueExcuse wants enough other requests to fill the queue. None of them need run: an engine's last metrics may
-// count a request that has just ended.
+// fullQueueExcuse applies if there were enough other requests to fill the queue. None of them has
+// to be running, because an engine's last metrics may count a request that has just ended.
 func (w *world) fullQueueExcuse(r *request) excuse {
 	others := len(w.beside(r))
 	mayBeFull := w.ever("queue-size", 2) && others >= 2 || w.ever("queue-size", 8) && others >= 8 ||
@@ -91,14 +93,16 @@ func (w *world) fullQueueExcuse(r *request) excuse {
 	return excuseIf(mayBeFull, "the queue's bounds", fmt.Sprint(others, " other requests under way"))
 }
 
-// queueWaitExcuse wants a whole --queue-wait since a time, and busy engines at its end.
+// queueWaitExcuse applies if the request waited for a full --queue-wait after since, and the
+// engines were busy at the end of that wait.
 func (w *world) queueWaitExcuse(r *request, since time.Duration) excuse {
 	busy := w.busyEngine(r, span{r.to - maxIdleTime, r.to})
 	return excuseIf(r.to-since >= slices.Min(w.queueWaits(r)) && busy != nil, "--queue-wait", busy)
 }
 
-// retryQueueExcuse is for a request that an engine has refused, when the queue was then full or had no slot in time.
-// The client gets the engine's refusal, and not the queue's error. The proxy before a dead engine refuses without a visit.
+// retryQueueExcuse applies if an engine rejected the request, and the retry found the queue full or
+// timed out in it. The client then gets the engine's error, and not the queue's. If the proxy in
+// front of a dead engine rejected the request, there is no visit.
 func (w *world) retryQueueExcuse(r *request) excuse {
 	if r.attempts() == 0 || len(r.lines) != 1 || !r.hasEnginesFailure() || r.failedForGood() != nil {
 		return excuse{}
@@ -114,10 +118,10 @@ func (w *world) retryQueueExcuse(r *request) excuse {
 	return excuseIf(e.reason != "", e.reason+", for a retry", e.cause)
 }
 
-// maxAttempts is how many backends of a model a request tries.
+// maxAttempts is the maximum number of a model's backends that a request tries.
 const maxAttempts = 3
 
-// enginesExcuse is for the failures that engines cause.
+// enginesExcuse returns the excuse for a failure that engines caused, if there is one.
 func (w *world) enginesExcuse(r *request) excuse {
 	models := w.modelsFor(r)
 	faults, troubled := w.faultsFor(r, models)
@@ -148,7 +152,8 @@ func (w *world) enginesExcuse(r *request) excuse {
 	return excuseIf(w.mayLackRetry(r), "retries are limited", met)
 }
 
-// fault is why an engine may fail a request: an incident, or nil if the engine lacks its path or its context.
+// fault is a reason why an engine may fail a request. If incident is nil, the engine does not serve
+// the request's path or its context is too short.
 type fault struct {
 	engine   *engineHost
 	incident *incident
@@ -169,7 +174,7 @@ func (w *world) faultsFor(r *request, models []string) (faults []fault, troubled
 		}
 		i := w.incidentOf(e.id, r.widened(recoveryTime, 0))
 		if update := w.incidentOf(e.id, span{0, r.to}, updating); i == nil && update != nil {
-			i = w.incidentOf(e.id, span{update.from, r.to}, "killed", "terminate") // it has lost the new weights, and stays out of service
+			i = w.incidentOf(e.id, span{update.from, r.to}, "killed", "terminate") // the restarted engine has lost the new weights, and stays out of service
 		}
 		if i != nil {
 			troubled = append(troubled, e)
@@ -181,8 +186,8 @@ func (w *world) faultsFor(r *request, models []string) (faults []fault, troubled
 	return faults, troubled
 }
 
-// faultsMet returns the faults of the engines that the request was sent to. An attempt at one that is dead or frozen
-// leaves no visit.
+// faultsMet returns the faults of the engines that the request was sent to. An attempt on a dead or
+// frozen engine leaves no visit.
 func (r *request) faultsMet(faults []fault) []fault {
 	hasLostAttempt := r.attempts() > len(r.visits) || len(r.lines) == 1 && r.lines[0].Split != ""
 	return slices.DeleteFunc(slices.Clone(faults), func(f fault) bool {
@@ -197,8 +202,9 @@ func (r *request) attempts() int {
 	return max(r.lines[0].Attempts, len(r.visits))
 }
 
-// mayLackRetry reports whether the node may have denied the request a retry. Each denial that it has counted excuses
-// one request. A node that has stopped has left no count, so it must have had other retries shortly before.
+// mayLackRetry reports whether the node's retry budget may have denied the request a retry. Each
+// denial in the node's metrics excuses one request. A stopped node has left no metrics, so it must
+// instead have had other retries shortly before.
 func (w *world) mayLackRetry(r *request) bool {
 	excused, retries := 0, 0
 	for _, other := range w.requests {
@@ -218,8 +224,9 @@ func (w *world) mayLackRetry(r *request) bool {
 	return float64(excused) < r.gateway.sum("kvca_retries_denied_total")
 }
 
-// failedForGood returns the visit in which an engine has failed the request in a way that is not retried, or nil:
-// after a stream's first output, or at any time in a leg of a split request.
+// failedForGood returns the visit in which an engine failed the request in a way that is not
+// retried, or nil. Such a failure comes after a stream's first output, or at any time in a request
+// with disaggregated prefill.
 func (r *request) failedForGood() *visit {
 	for _, v := range slices.Backward(r.visits) {
 		if r.failedAt(v) && (r.hadOutputFrom(v) || v.engine.role != "") {
@@ -229,9 +236,10 @@ func (r *request) failedForGood() *visit {
 	return nil
 }
 
-// failedAt reports whether an engine has failed under the request, by an error of its own or a broken connection.
+// failedAt reports whether the engine failed during the visit, with an internal error or a broken
+// connection.
 func (r *request) failedAt(v *visit) bool {
-	disguised := v.status == http.StatusBadRequest && r.finalStatus() == http.StatusInternalServerError // by SGLang
+	disguised := v.status == http.StatusBadRequest && r.finalStatus() == http.StatusInternalServerError // SGLang reports some internal errors as 400
 	isCut := r.api != nil && r.api.generates && v.engine.role != engine.RolePrefill && !isWhole(v.answer)
 	return !v.whole || disguised || v.status == http.StatusInternalServerError ||
 		v.status == http.StatusOK && (isCut || errorEvent.Match(v.answer) || abortedEnd.Match(v.answer))
@@ -247,7 +255,8 @@ func (w *world) frozenUnder(r *request) (n int) {
 	return min(n, r.attempts()-len(r.visits))
 }
 
-// failedEngines counts the visits that failed so. After two the request may be what kills them, and gets no third.
+// failedEngines counts the visits in which the engine failed. After two, the request may be what
+// crashes the engines, so it gets no third attempt.
 func (r *request) failedEngines() (n int) {
 	for _, v := range r.visits {
 		if r.failedAt(v) {

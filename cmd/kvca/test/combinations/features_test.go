@@ -8,7 +8,7 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// features are in the order in which they draw: a later one may change what an earlier one has added.
+// features are applied in this order. A later feature may change what an earlier one has added.
 var features = slices.Concat(workloadFeatures(), calmFeatures, roughFeatures)
 
 var roughFeatures = slices.Concat(fleetFeatures, optionFeatures, tenantFeatures, trafficFeatures, eventFeatures, joiningFeatures, cacheFeatures)
@@ -220,7 +220,7 @@ var optionFeatures = []feature{
 	}},
 }
 
-// file adds a file, and returns its name for a setting.
+// file adds a file to the scenario, and returns its path for use in a setting.
 func (s *scenario) file(name, content string) string {
 	s.files[name] = content
 	return folder + name
@@ -256,7 +256,7 @@ var tenantFeatures = []feature{
 	{"auto", 1.5, func(s *scenario, _ dice) { s.settings["max-active"] = "auto" }},
 	{"token-limits", 2, func(s *scenario, d dice) {
 		for _, t := range s.withTenants()[:2] {
-			t.Limits.Tokens = oneOf(d, 20.0, 2000, 100000) // at 20, one prompt is a debt of minutes
+			t.Limits.Tokens = oneOf(d, 20.0, 2000, 100000) // at 20, one prompt overdraws the limit for minutes
 		}
 	}},
 	{"modest-tenant", 2, drawModestTenant},
@@ -273,7 +273,7 @@ var tenantFeatures = []feature{
 	}},
 }
 
-// withTenants returns the tenants, of which there are at least three from then on.
+// withTenants returns the tenants. If there are none yet, it first adds three.
 func (s *scenario) withTenants() []*tenantSpec {
 	if len(s.tenants) == 0 {
 		for _, name := range []string{"red", "green", "blue"} {
@@ -283,7 +283,7 @@ func (s *scenario) withTenants() []*tenantSpec {
 	return s.tenants
 }
 
-// starts is the draw of a feature that is only an activity.
+// starts returns the draw function of a feature that only adds an activity.
 func starts(run func(*world, dice)) func(*scenario, dice) {
 	return func(s *scenario, d dice) { s.start(d, run) }
 }
@@ -328,7 +328,7 @@ var eventFeatures = []feature{
 		s.start(d, (*world).restartNode)
 	}},
 	{"node-dies", 1, starts((*world).killNode)},
-	// A new feature goes last, so that each seed keeps the features that it has.
+	// Add a new feature at the end, so that existing seeds keep their features.
 	{"direct-flush", 1, starts((*world).flushDirectly)},
 	{"proxies", 1.5, drawProxies},
 	{"large-pools", 3, func(s *scenario, _ dice) { s.hasLargePools = true }},
@@ -340,5 +340,6 @@ var eventFeatures = []feature{
 	}},
 }
 
-// tenantHeader names the tenant of every second request, under the feature tenant-header.
+// tenantHeader specifies the tenant of every second request if the seed has the feature
+// tenant-header.
 const tenantHeader = "X-Tenant"

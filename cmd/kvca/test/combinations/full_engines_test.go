@@ -6,13 +6,15 @@ import (
 	"time"
 )
 
-// fullTokens is the memory of an engine that holds six long prompts. Each of them takes several steps to compute.
+// fullTokens is the size of a KV cache that holds six long prompts. Each of them takes several
+// steps to prefill.
 const fullTokens = 24_000
 
 // documentBytes is the length of a document that a team's prompts share.
 const documentBytes = 6000
 
-// fullPlan is two teams that want more than the engines' memory and prefill, and far less than their slots.
+// fullPlan describes two teams that need more KV cache and prefill time than the engines have, but
+// far fewer slots.
 type fullPlan struct {
 	short, long *team
 	chat        *team // nil for none
@@ -50,13 +52,14 @@ var fullFeatures = []feature{
 	}},
 	{"chat-time-per-token", 1.3, func(s *scenario, d dice) {
 		if s.full.chat != nil {
-			s.full.chat.TimePerToken = oneOf(d, "500ms", "1s", "10s") // two steps or more, which leaves the engines full
+			s.full.chat.TimePerToken = oneOf(d, "500ms", "1s", "10s") // at least two steps, so that the engines can stay full
 		}
 	}},
 }
 
-// measuringPause is for how long the manual lets the first chats pause a batch, so that a token's time alone can be measured.
-// A stated goal needs no such time.
+// measuringPause returns how long, according to the manual, the first chats may pause a batch so
+// that the gateway can measure the time per token without the batch. A configured time_per_token
+// needs no such measurement.
 func (s *scenario) measuringPause() time.Duration {
 	if s.full == nil || s.full.chat == nil || s.full.chat.TimePerToken != "" {
 		return 0
@@ -64,14 +67,15 @@ func (s *scenario) measuringPause() time.Duration {
 	return 2 * time.Minute
 }
 
-// checkFullEngines judges the time in which both teams have a backlog, and their first answers and any pause have ended.
+// checkFullEngines checks how the teams share the KV cache. It looks at the period in which both
+// have a backlog, after their first responses and any measuring pause have ended.
 func (w *world) checkFullEngines() {
 	h, began := w.historyOf(side{model: mainModel}), w.requests[0].from
 	resumed := began + w.measuringPause()
 	busy := span{resumed + backlogTime/4, resumed + backlogTime}
 	short, long := h.memorySeconds(w.full.short, busy), h.memorySeconds(w.full.long, busy)
 	due := w.full.short.weight() / (w.full.short.weight() + w.full.long.weight())
-	if w.full.long.model == adapter { // it can have only what the idle reserves leave of the first engine
+	if w.full.long.model == adapter { // this team can only use the first engine, minus the idle reserves
 		open, others := 1.0, float64(len(h.engines)-1)
 		for _, t := range w.tenants {
 			open -= float64(t.Reserved) / 100
@@ -87,8 +91,8 @@ func (w *world) checkFullEngines() {
 	}
 }
 
-// memorySeconds is the memory of a team's prompts at the engines in bytes, times their seconds within a span. A document counts once on
-// each engine, while a request has it there.
+// memorySeconds returns the byte-seconds that a team's prompts occupied on the engines within s. A
+// shared document counts once per engine, while any request there uses it.
 func (h *sideHistory) memorySeconds(of *team, s span) (sum float64) {
 	own, whole := of.promptBytes/4, of.promptBytes/4
 	if of.documents != nil {
@@ -116,7 +120,8 @@ func (h *sideHistory) documentSeconds(of *team, s span) (seconds float64) {
 	return seconds
 }
 
-// checkChats allows a chat its own four steps, and the steps of two long prompts.
+// checkChats checks the chats' latency. It allows for a chat's own four steps, plus the steps of
+// two long prompts.
 func (h *sideHistory) checkChats(busy span) {
 	var seconds []float64
 	for _, t := range h.turns {

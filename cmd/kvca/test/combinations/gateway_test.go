@@ -30,7 +30,7 @@ const (
 	backendsFile   = "backends.yaml"
 )
 
-// gateway is one run of a node, with the Envoy that asks its picker.
+// gateway is one node from its start to its stop, with the Envoy that uses its picker.
 type gateway struct {
 	index     int
 	name      string
@@ -42,7 +42,7 @@ type gateway struct {
 
 	// world.mu guards these.
 	ready, stopping, killed bool
-	metrics                 string // at the end; "" if it stopped before
+	metrics                 string // the final metrics; "" if the node stopped early
 }
 
 func nodeName(index int) string { return fmt.Sprint("gw-", index) }
@@ -82,7 +82,7 @@ func (s *scenario) nodeSettings(index int, address func(host string) string) map
 	return settings
 }
 
-// writeFiles writes all that the nodes read, which they then reload.
+// writeFiles writes the nodes' configuration files. Running nodes reload them.
 func (w *world) writeFiles() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -128,7 +128,7 @@ func (w *world) writeFixedFiles() {
 	nodetest.WriteFile(copiedKeysFile, keys)
 }
 
-// entry is the engine's part of the settings.
+// entry returns the engine's backend entry for the nodes' configuration.
 func (e *engineHost) entry() map[string]any {
 	entry := map[string]any{"id": e.id, "url": fmt.Sprintf("http://%s:%d", e.frontHost().IP(), enginePort)}
 	if e.role != "" {
@@ -161,7 +161,7 @@ func (w *world) startGateway(index int) *gateway {
 			w.fail(promiseNoPanic, "%s has ended: %v", g.name, err)
 		}
 		close(g.done)
-		time.Sleep(time.Second) // its clients read their last bytes
+		time.Sleep(time.Second) // let clients read their last bytes
 		closeEnvoy()
 	})
 	w.locked(func() { w.gateways = append(w.gateways, g) })

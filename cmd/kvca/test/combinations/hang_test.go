@@ -13,17 +13,21 @@ import (
 
 const (
 	hangTitle = "the run hangs: "
-	// maxCPUTime bounds a run that spins. A usual one takes under a second, and ten under the race detector.
+	// maxCPUTime ends a run that spins. A normal run takes under a second, or ten seconds with the
+	// race detector.
 	maxCPUTime = 3 * time.Minute
-	// maxBlockedLooks is how many looks in a row, a second apart, may find nothing to run.
+	// maxBlockedLooks is the number of consecutive samples, one second apart, without a runnable
+	// goroutine after which the run counts as hung.
 	maxBlockedLooks = 60
 )
 
-// hangDetector tells a hang from a starved machine, so it never asks how much real time has passed. Virtual time
-// needs no waiting: a sound run always has a goroutine that could run, however rarely it gets a processor.
+// hangDetector distinguishes a hang from an overloaded machine, so it never uses elapsed real time.
+// In virtual time nothing really sleeps: a healthy run always has a runnable goroutine, however
+// rarely that gets a CPU.
 type hangDetector struct{ blockedLooks int }
 
-// look returns why the run hangs, or "". active counts the run's goroutines that have or want a processor.
+// look takes one sample, and returns why the run hangs, or "". active is the number of running or
+// runnable goroutines.
 func (h *hangDetector) look(cpuTime time.Duration, active uint64) string {
 	h.blockedLooks++
 	if active > 0 {
@@ -38,7 +42,8 @@ func (h *hangDetector) look(cpuTime time.Duration, active uint64) string {
 	return ""
 }
 
-// watchForHang ends the process after a hang, with all stacks and the history. Call it outside of the bubble.
+// watchForHang ends the process after a hang, and prints all stacks and the history. Call it
+// outside the synctest bubble.
 func watchForHang(printHistory func()) (stop func()) {
 	done := make(chan struct{})
 	var watcher sync.WaitGroup
@@ -76,7 +81,7 @@ func otherActiveGoroutines() uint64 {
 	return max(samples[0].Value.Uint64()+samples[1].Value.Uint64(), 1) - 1
 }
 
-func TestHangDetectorTellsAHangFromAStarvedMachine(t *testing.T) {
+func TestHangDetectorDistinguishesAHangFromAnOverloadedMachine(t *testing.T) {
 	for name, c := range map[string]struct {
 		cpuPerLook time.Duration
 		active     uint64

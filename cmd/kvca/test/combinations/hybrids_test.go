@@ -10,7 +10,7 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// cacheFeatures draw after all that add engines.
+// cacheFeatures are applied after all features that add engines.
 var cacheFeatures = []feature{
 	{"hybrid", 3, func(s *scenario, d dice) {
 		attention := oneOf(d, engine.LinearAttention, engine.SlidingWindow)
@@ -31,7 +31,7 @@ var cacheFeatures = []feature{
 	}},
 }
 
-// layout returns the cache of one of the engine's ranks.
+// layout returns the KV cache layout of one of the engine's ranks.
 func (e *engineSpec) layout() engine.Layout {
 	if e.sglang {
 		return e.attention.InSGLang(e.profile, e.context)
@@ -39,7 +39,9 @@ func (e *engineSpec) layout() engine.Layout {
 	return e.attention.InVLLM(e.profile, e.context)
 }
 
-// checkpointTokens is what a running prompt takes of the pool beside its own tokens: states and the rest of a large block, or windows.
+// checkpointTokens returns the KV cache that a running prompt needs in addition to its own tokens.
+// On a hybrid model, that is recurrent states and the unused part of a large block, or sliding
+// windows.
 func (e *engineSpec) checkpointTokens(promptTokens int) int {
 	l := e.layout()
 	if l.Groups == 0 || l.StateSlots > 0 {
@@ -49,7 +51,8 @@ func (e *engineSpec) checkpointTokens(promptTokens int) int {
 	return block/2 + l.Groups*min(promptTokens, l.Blocks*block)
 }
 
-// checkCacheSizes judges the engines that tell their size and have no tier. Hits on answers must not pass for a larger cache.
+// checkCacheSizes checks the nodes' cache size estimates for engines that report their size and
+// have no CPU offloading. Cache hits on generated tokens must not be mistaken for a larger cache.
 func (w *world) checkCacheSizes() {
 	for _, g := range w.running() {
 		for _, b := range w.status(g).Backends {
@@ -64,10 +67,11 @@ func (w *world) checkCacheSizes() {
 	}
 }
 
-// longReplyTokens is more than the largest block, the block of linear attention.
+// longReplyTokens is larger than the largest block size, which linear attention has.
 const longReplyTokens = 520
 
-// talkAtLength holds conversations in which each answer fills a block. With linear attention, a turn then hits more than the last one had.
+// talkAtLength runs conversations in which each response fills a block. With linear attention, a
+// turn then has more cached tokens than the previous prompt had in total.
 func (w *world) talkAtLength(d dice) {
 	const turns = 4
 	var people sync.WaitGroup
@@ -84,7 +88,8 @@ func (w *world) talkAtLength(d dice) {
 	}
 }
 
-// answerText returns what the model has said, for the next turn. A client that has got no text sends a word in its place.
+// answerText returns the generated text, for use in the next turn. It returns a placeholder if the
+// client received no text.
 func (r *request) answerText() string {
 	type part struct{ Text string }
 	var text strings.Builder
@@ -96,7 +101,7 @@ func (r *request) answerText() string {
 			}
 			Content []part                     // of /v1/messages
 			Output  []struct{ Content []part } // of /v1/responses
-			Delta   json.RawMessage            // of their streams: a part, or just its text
+			Delta   json.RawMessage            // in the streams of both APIs: a part, or just its text
 		}
 		json.Unmarshal([]byte(strings.TrimPrefix(line, "data: ")), &event) // other lines have no text
 		for _, c := range event.Choices {

@@ -2,7 +2,8 @@ package combinations
 
 import "kvca/cmd/kvca/node/config"
 
-// joiningFeatures leave the files to the first node. The checks are the same, since no client may tell which node has served it.
+// joiningFeatures give only the first node a full configuration, and the others learn it. The
+// checks stay the same, because clients must not notice which node serves them.
 var joiningFeatures = []feature{
 	{"joined-nodes", 1.5, func(s *scenario, d dice) {
 		s.nodes = d.between(2, 3)
@@ -12,16 +13,16 @@ var joiningFeatures = []feature{
 	}},
 }
 
-// keepOnlyHostsOwn takes all out of a node's settings that it learns from its peers.
+// keepOnlyHostsOwn removes every setting that a node learns from its peers.
 func (s *scenario) keepOnlyHostsOwn(settings map[string]any) {
 	for _, o := range config.Options() {
-		// A node does not start with a budget below its own bound of a body.
+		// A node does not start if --body-budget is below its own --max-body-bytes.
 		if o.IsLearned() && (o.Name != "max-body-bytes" || settings["body-budget"] == nil) {
 			delete(settings, o.Name)
 		}
 	}
 	delete(settings, "keys-file")
-	if s.has("engine-key") { // the key stays on its host, so each node lists the engines
+	if s.has("engine-key") { // engine keys are not shared between nodes, so each node lists the engines itself
 		settings["learn-settings"] = true
 		return
 	}

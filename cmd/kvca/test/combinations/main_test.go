@@ -27,15 +27,18 @@ var (
 )
 
 const (
-	// triesPerFeature is how often a run without a feature must pass before that counts as needed.
+	// triesPerFeature is how many runs without a feature must pass before the feature counts as
+	// necessary for a failure.
 	triesPerFeature = 3
-	// runsForAllChecks is after how many runs each check must have judged something. The rarest judge in one seed
-	// of 25, so chance alone leaves one of them out of one search in 10,000.
+	// runsForAllChecks is the number of runs after which every check must have applied at least
+	// once. The rarest checks apply in one seed of 25, so chance alone misses one of them in one
+	// search of 10,000.
 	runsForAllChecks = 250
 )
 
 func TestMain(m *testing.M) {
-	// The first call starts goroutines that never end, which must not belong to a bubble.
+	// The first call to signal.Notify starts goroutines that never end. They must not belong to a
+	// synctest bubble.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
 	os.Exit(m.Run())
 }
@@ -66,10 +69,10 @@ type search struct {
 	end   time.Time
 
 	mu        sync.Mutex
-	runs      int // that have begun
+	runs      int // started so far
 	tally     tally
-	differing []uint64           // the seeds whose second run took another course
-	pairs     map[[2]string]bool // of features that were drawn together
+	differing []uint64           // the seeds whose second run differed from the first
+	pairs     map[[2]string]bool // the pairs of features that were drawn together
 }
 
 func (s *search) nextSeed() (seed uint64, ok bool) {
@@ -102,7 +105,7 @@ func (s *search) work() {
 			continue
 		}
 		s.t.Errorf("seed %d fails with -features %s\n%s", seed, featureList(first.features), first.keep())
-		s.t.Cleanup(func() { s.t.Logf("seed %d has failed: %s", seed, first.failure) }) // for the end of a truncated log
+		s.t.Cleanup(func() { s.t.Logf("seed %d has failed: %s", seed, first.failure) }) // repeated at the end, in case the log is truncated
 		if *keepGoing {
 			continue
 		}
@@ -166,7 +169,8 @@ func featureList(names []string) string {
 	return strings.Join(names, ",")
 }
 
-// reduce leaves out each feature without which the seed still fails in the same way. A calm seed keeps its workload.
+// reduce removes each feature without which the seed still fails in the same way. A calm seed keeps
+// its workload.
 func reduce(failed run) run {
 	for _, name := range slices.Backward(failed.features) {
 		if isWorkload(name) {

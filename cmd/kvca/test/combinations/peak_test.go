@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	// peakTokens makes an answer take about peakAnswer.
+	// peakTokens makes a response take about peakAnswer.
 	peakTokens = 6
 	peakAnswer = (peakTokens + 1) * calmStep
 	peakSlots  = 4
@@ -15,15 +15,17 @@ const (
 	sdkTries = 3
 )
 
-// peakPlan is an application whose clients time out and retry, and which for a while wants twice what the fleet can do.
+// peakPlan describes an application whose clients time out and retry. During a peak, it sends twice
+// the fleet's capacity.
 type peakPlan struct {
 	tenant       *tenantSpec
 	timeout      time.Duration
 	namesTimeout bool
-	// batch has patient clients. It is nil for none.
+	// batch is a tenant whose clients have long timeouts, or nil.
 	batch *tenantSpec
 
-	// These count the calls that began two timeouts after the peak or later. world.mu guards them.
+	// These fields count the calls that began at least two timeouts after the peak. world.mu guards
+	// them.
 	calls, unanswered int
 }
 
@@ -74,7 +76,7 @@ func (p *peakPlan) countCall(answered bool) {
 	}
 }
 
-// callLikeSDK gives up after the timeout, and tries again after a pause that doubles.
+// callLikeSDK cancels a request at the timeout, and retries with exponential backoff.
 func (w *world) callLikeSDK(d dice) (answered bool) {
 	for try := range sdkTries {
 		r := w.newPeakRequest(d, w.surge.tenant)

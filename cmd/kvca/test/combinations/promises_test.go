@@ -5,7 +5,7 @@ import "fmt"
 // promise is the name of a check, as failures and the report print it.
 type promise string
 
-// promises has them all, so that the report can tell which have judged nothing.
+// promises lists all checks, so that the report can show which of them never applied.
 var promises []promise
 
 func newPromise(name string) promise {
@@ -13,7 +13,7 @@ func newPromise(name string) promise {
 	return promise(name)
 }
 
-// These hold in all seeds.
+// These promises are checked in all seeds.
 var (
 	promiseNoPanic     = newPromise("nothing panics")
 	promiseInTime      = newPromise("every request ends in time")
@@ -51,7 +51,7 @@ var (
 	promiseFresh       = newPromise("a new request is served as by a fresh node")
 )
 
-// These are judged in calm seeds.
+// These promises are checked only in calm seeds.
 var (
 	promiseCalm         = newPromise("every request of a calm seed succeeds")
 	promiseNoBlame      = newPromise("no finding blames an engine or a node")
@@ -79,10 +79,10 @@ var (
 	promiseNotHeld      = newPromise("no turn is held where holding does not pay")
 )
 
-// maxFailures bounds what a run prints.
+// maxFailures limits the failures that a run prints for each promise.
 const maxFailures = 5
 
-// fail reports a broken promise. The caller may hold w.mu, as with the functions below.
+// fail reports a broken promise. The caller of fail, and of the functions below, may hold w.mu.
 func (w *world) fail(p promise, format string, args ...any) {
 	w.tallyMu.Lock()
 	defer w.tallyMu.Unlock()
@@ -92,7 +92,7 @@ func (w *world) fail(p promise, format string, args ...any) {
 	}
 }
 
-// judge counts a case that a check has looked at, and that could have failed it.
+// judge records that a check applied to a case, and so could have failed.
 func (w *world) judge(promises ...promise) {
 	w.tallyMu.Lock()
 	defer w.tallyMu.Unlock()
@@ -101,7 +101,7 @@ func (w *world) judge(promises ...promise) {
 	}
 }
 
-// expect judges one case.
+// expect records one case, and fails unless holds is true.
 func (w *world) expect(p promise, holds bool, format string, args ...any) {
 	w.judge(p)
 	if !holds {
@@ -109,7 +109,8 @@ func (w *world) expect(p promise, holds bool, format string, args ...any) {
 	}
 }
 
-// expectAtMost judges a figure against a limit that has a margin, and notes how much of the limit it took.
+// expectAtMost checks a figure against a limit that includes a margin, and records how close the
+// figure came to the limit.
 func (w *world) expectAtMost(p promise, figure, limit float64, format string, args ...any) {
 	w.expect(p, figure <= limit, "%.3g, want at most %.3g: "+format, append([]any{figure, limit}, args...)...)
 	w.tallyMu.Lock()

@@ -15,7 +15,8 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// proxyKind is what a proxy before an engine answers if its connection is refused, or breaks before the engine's headers.
+// proxyKind is the response of a proxy in front of an engine when its connection to the engine is
+// refused, or breaks before the response headers.
 type proxyKind struct {
 	status          int
 	refused, broken string
@@ -30,7 +31,8 @@ var (
 	}
 )
 
-// drawProxies leaves out the engines with KV events, whose sockets a proxy for HTTP does not pass on.
+// drawProxies puts a proxy in front of each engine. It skips engines with KV events, because an
+// HTTP proxy does not forward their sockets.
 func drawProxies(s *scenario, d dice) {
 	kind := oneOf(d, nginx, envoy)
 	for _, e := range s.engines {
@@ -40,7 +42,7 @@ func drawProxies(s *scenario, d dice) {
 	}
 }
 
-// frontHost is where nodes reach the engine.
+// frontHost returns the host at which nodes reach the engine: its proxy, or the engine itself.
 func (e *engineHost) frontHost() *simtest.Host {
 	if e.proxy == nil {
 		return e.host
@@ -48,7 +50,8 @@ func (e *engineHost) frontHost() *simtest.Host {
 	return e.w.network.Host(e.id + "-proxy")
 }
 
-// startProxy runs the engine's proxy, if it has one. That outlives every fault of the engine.
+// startProxy runs the engine's proxy, if it has one. The proxy keeps running during the engine's
+// faults.
 func (e *engineHost) startProxy() {
 	if e.proxy == nil {
 		return
@@ -70,7 +73,7 @@ func (e *engineHost) startProxy() {
 		},
 	}
 	e.front = &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if body, err := io.ReadAll(r.Body); err == nil { // as nginx does
+		if body, err := io.ReadAll(r.Body); err == nil { // buffer the body, as nginx does
 			r.Body = io.NopCloser(bytes.NewReader(body))
 			proxy.ServeHTTP(w, r)
 		}
@@ -85,7 +88,7 @@ func (e *engineHost) stopProxy() {
 	}
 }
 
-// hasProxysError reports whether the client has got what a proxy answers for a dead engine.
+// hasProxysError reports whether the client received a proxy's error for a dead engine.
 func (r *request) hasProxysError() bool {
 	for _, text := range []string{nginx.broken, envoy.refused, envoy.broken} {
 		if bytes.Contains(r.answer, []byte(text)) {

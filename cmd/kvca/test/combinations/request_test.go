@@ -26,39 +26,40 @@ const (
 )
 
 const (
-	numberHeader  = "Openai-Beta" // one that a provider gets too
+	numberHeader  = "Openai-Beta" // a header that the gateway forwards to providers too
 	timeoutHeader = "X-Stainless-Read-Timeout"
 	pathPrefix    = "/llm"
 	steeringField = "engine_knob"
-	// patience is longer than any wait that the drawn settings allow.
+	// patience is the clients' timeout. It is longer than any wait that the drawn settings allow.
 	patience = 10 * time.Minute
 )
 
-// request is what a client has sent and got.
+// request records what a client sent and received.
 type request struct {
 	number       int
-	api          *api // nil for a mistake that has none
+	api          *api // nil for a request that belongs to no API
 	method, path string
 	header       http.Header
 	body         []byte
 	tenant       *tenantSpec // nil without a keys file
-	model        string      // as the client names it
+	model        string      // as the client requests it
 	system       string      // the system prompt of a chat, if it has one
 	entryPoint   entryPoint
 	sender
-	// refusals are the statuses of which a mistake must get one.
+	// refusals is set for a deliberately invalid request, which must get one of these statuses.
 	refusals []int
-	// pinned says that only one engine can serve it. steers says that it has steeringField.
+	// pinned is true if the request must go to the engine that has its stored response, such as its
+	// previous_response_id. steers is true if its body has steeringField.
 	pinned, steers bool
-	// previous is the turn before it, in a conversation of a calm seed.
+	// previous is the preceding turn, in a conversation of a calm seed.
 	previous *request
-	// repeats is its client's first try, whose body it has; nil for a first try.
+	// repeats is the original request if this one is a client's retry with the same body, or nil.
 	repeats *request
-	// fresh says that it was sent alone, after all else.
+	// fresh is true if the request was sent alone, after all other traffic had ended.
 	fresh bool
-	// leaveAfter is when the client gives up, 0 for never.
+	// leaveAfter is the time after which the client disconnects, or 0 for never.
 	leaveAfter time.Duration
-	// gateway is where it went; nil if no node took the connection.
+	// gateway is the node that got the request, or nil if no node accepted the connection.
 	gateway *gateway
 
 	span
@@ -93,10 +94,10 @@ func (r *request) tenantName() string {
 	return r.tenant.Name
 }
 
-// left reports whether the client gave up before the end.
+// left reports whether the client disconnected before the response ended.
 func (r *request) left() bool { return r.leaveAfter > 0 && errors.Is(r.err, context.DeadlineExceeded) }
 
-// newRequest draws a client, and numbers its request.
+// newRequest returns a numbered request with a random model, entry point, tenant and user.
 func (w *world) newRequest(d dice) *request {
 	r := &request{method: http.MethodPost, header: http.Header{}, model: oneOf(d, w.models...), entryPoint: oneOf(d, w.entryPoints...), span: span{to: forever}}
 	if len(w.tenants) > 0 {
@@ -113,8 +114,8 @@ func (w *world) newRequest(d dice) *request {
 	return r
 }
 
-// setPrompt makes the body for a conversation's turns, of which the last gets the request's number. An extra
-// member that is nil is left out.
+// setPrompt builds the body from a conversation's turns, and appends the request's number to the
+// last turn. extra overrides fields of the body, and a nil value removes a field.
 func (r *request) setPrompt(d dice, a *api, turns []string, extra map[string]any) {
 	turns = slices.Clone(turns)
 	turns[len(turns)-1] += fmt.Sprintf(" #%d#", r.number)
@@ -136,8 +137,9 @@ func (r *request) setPrompt(d dice, a *api, turns []string, extra map[string]any
 	r.body, _ = json.Marshal(members)
 }
 
-// send plays a balancer without health checks: it tries the nodes in a random order until one takes the
-// connection. An Envoy learns of a stop, so it gets only nodes that run.
+// send acts as a load balancer without health checks: it tries the nodes in random order until one
+// accepts the connection. Envoy learns when a node stops, so requests through the picker only go to
+// running nodes.
 func (w *world) send(d dice, r *request) {
 	var open []*gateway
 	w.locked(func() {
@@ -156,7 +158,7 @@ func (w *world) send(d dice, r *request) {
 	time.Sleep(100 * time.Millisecond)
 }
 
-// isReplacedBy tells the later runs of the same node.
+// isReplacedBy returns a predicate that matches later restarts of the same node.
 func (g *gateway) isReplacedBy(w *world) func(*gateway) bool {
 	return func(other *gateway) bool {
 		return other.index == g.index && slices.Index(w.gateways, other) > slices.Index(w.gateways, g)
@@ -215,9 +217,10 @@ func (w *world) sendTo(g *gateway, r *request, prefixed bool) {
 // api is one kind of request that engines serve.
 type api struct {
 	path string
-	// members returns the body for a conversation's turns, which are the user's and the model's in turn.
+	// members returns the fields of the body for a conversation's turns, which alternate between
+	// the user and the model.
 	members func(turns []string, tokens int) map[string]any
-	// generates says that it writes an answer, and computes that it takes a slot.
+	// generates is true if the API generates text. computes is true if a request takes a slot.
 	generates, computes bool
 	streams             bool
 	countsIfAsked       bool // a stream has usage only with stream_options

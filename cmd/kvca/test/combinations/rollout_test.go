@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// killTwoInTurn kills two engines of a model within seconds, under clients that repeat their failed requests. Both hold their
-// requests first, so that those which move on from one engine are still at the other as that dies.
+// killTwoInTurn kills two engines of a model within seconds, while clients retry their failed
+// requests. Both engines hang first, so that requests that the gateway moves from the first engine
+// are still on the second one when that dies.
 func (w *world) killTwoInTurn(d dice) {
 	time.Sleep(d.duration(time.Second, busyTime/2))
 	var all sync.WaitGroup
@@ -54,15 +55,16 @@ func (w *world) repeatUntilAnswered(d dice) {
 	}
 }
 
-// checkInnocent judges a repeat. No request of a run crashes an engine.
+// checkInnocent checks that a client's retry is not rejected as a request that crashes engines. No
+// request in these tests crashes an engine.
 func (w *world) checkInnocent(r *request) {
 	if r.repeats != nil && !w.looksLikeCrasher(r) {
 		w.expect(promiseInnocent, r.gatewayCode() != "request_crashed_engines", "%v", r)
 	}
 }
 
-// looksLikeCrasher reports whether three engines were killed while they had the request's earlier tries. A gateway can't tell
-// that from three crashes.
+// looksLikeCrasher reports whether three engines were killed while they ran earlier tries of the
+// request. A gateway can't distinguish that from three crashes that the request caused.
 func (w *world) looksLikeCrasher(r *request) bool {
 	kills := 0
 	for _, try := range w.requests[:r.number] {

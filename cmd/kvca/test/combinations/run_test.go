@@ -19,21 +19,22 @@ import (
 )
 
 const (
-	// childVariable marks the process of one run.
+	// childVariable is the environment variable that marks a child process, which does one run.
 	childVariable = "COMBINATIONS_CHILD"
-	// These begin the parts of a run's output that follow its failures.
+	// These markers begin the sections that follow the failures in a run's output.
 	summaryPrefix = "summary: "
 	historyTitle  = "--- history\n"
 )
 
-// summary is what a run tells the search.
+// summary is what a child process reports to the parent.
 type summary struct {
 	Tally tally
 	// Course is a hash of the status and the engines of each request; 0 after a crash.
 	Course uint64
 }
 
-// runHere plays one scenario in this process. A child prints its history only if it fails, hangs or leaves a goroutine.
+// runHere runs one scenario in this process. A child process prints its history only if it fails,
+// hangs or leaks a goroutine.
 func runHere(t *testing.T, seed uint64, names []string) {
 	var playing atomic.Pointer[world]
 	printHistory := func() {
@@ -65,9 +66,9 @@ func runHere(t *testing.T, seed uint64, names []string) {
 	passed = !t.Failed()
 }
 
-// seedProcess gives the seed to all generators that Go lets a program seed. The generators of the
-// runtime stay random: for the order of a map, of the cases of a select, and of timers that are due
-// together.
+// seedProcess seeds every random generator that Go lets a program seed. The runtime's own
+// generators stay random. They decide the order of map iteration, of select cases, and of timers
+// that fire at the same time.
 func seedProcess(t *testing.T, seed uint64) {
 	random.Replace(simtest.MomentSource(seed))
 	cryptotest.SetGlobalRandom(t, seed)
@@ -87,12 +88,12 @@ func (w *world) course() uint64 {
 	return h.Sum64()
 }
 
-// run is a scenario that a process of its own has played.
+// run is the result of one scenario in a child process.
 type run struct {
 	seed     uint64
 	features []string
 	output   string
-	// failure names what went wrong first, "" for nothing.
+	// failure identifies the first thing that went wrong, or is "".
 	failure string
 	summary summary // empty after a crash
 }
@@ -100,10 +101,12 @@ type run struct {
 // brokenPromise finds the name of the check that has failed first.
 var brokenPromise = regexp.MustCompile(`broken promise "[^"]*"`)
 
-// runChild has no limit in real time, since the child finds its own hang.
+// runChild runs a seed in a child process. It sets no timeout, because the child detects its own
+// hangs.
 func runChild(seed uint64, names []string) run {
 	child := exec.Command(os.Args[0], "-test.run", "^TestCombinations", "-seed", fmt.Sprint(seed), "-features", featureList(names))
-	// One processor makes a run cheaper and more repeatable. A quarter have two, for the faults that need them.
+	// One processor makes a run cheaper and more repeatable. A quarter of the runs get two, to find
+	// bugs that need parallelism.
 	processors := 1
 	if seed%8 < 2 {
 		processors = 2
@@ -123,15 +126,16 @@ func runChild(seed uint64, names []string) run {
 }
 
 var (
-	// idleStack is the stack of a goroutine which only waits for virtual time, of which a hang
-	// prints hundreds.
+	// idleStack matches the stack of a goroutine that only waits for virtual time. A hang prints
+	// hundreds of them.
 	idleStack = regexp.MustCompile(`goroutine \d+ \[[^\]]*\(durable\)[^\]]*\]:\n(.+\n)+\n?`)
-	// keptOnly are the parts of the output that are too long for the test's log.
+	// keptOnly matches the parts of the output that are too long for the test log, and only go to
+	// the file.
 	keptOnly = regexp.MustCompile(`(?s)` + historyTitle + `.*` + historyEnd + `|` + summaryPrefix + `[^\n]*\n`)
 )
 
-// keep writes the whole output of a failed run to a file that outlasts the test. It returns the failures and the
-// file's name, or the whole output if there can be no file.
+// keep writes the whole output of a failed run to a file that outlasts the test. It returns the
+// failures and the file's name, or the whole output if the file can't be written.
 func (r run) keep() string {
 	file, err := os.CreateTemp("", fmt.Sprintf("kvca-combinations-%d-*.txt", r.seed))
 	if err != nil {
@@ -150,8 +154,8 @@ func (r run) keep() string {
 
 const historyEnd = "--- end of the history\n"
 
-// printHistory is for the person who looks into a failure. After a hang a goroutine may hold w.mu for good, so it
-// goes on without the lock if that is taken.
+// printHistory prints the whole run for debugging. After a hang, a goroutine may hold w.mu forever,
+// so printHistory continues without the lock if the lock is taken.
 func (w *world) printHistory() {
 	if w.mu.TryLock() {
 		defer w.mu.Unlock()

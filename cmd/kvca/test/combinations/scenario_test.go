@@ -14,9 +14,9 @@ import (
 const (
 	mainModel  = "main"
 	spareModel = "spare"
-	adapter    = "tuned" // of mainModel
+	adapter    = "tuned" // a LoRA adapter of mainModel
 
-	// busyTime is for how long requests arrive and events begin.
+	// busyTime is the period during which requests arrive and events begin.
 	busyTime = 25 * time.Second
 )
 
@@ -28,23 +28,23 @@ type scenario struct {
 	features  []string
 
 	nodes       int
-	settings    map[string]any // of every node, by the name of the option
+	settings    map[string]any // common to all nodes, by option name
 	files       map[string]string
 	engines     []*engineSpec
-	protocol    engine.Protocol // of the engines that have a role
+	protocol    engine.Protocol // the KV transfer protocol of prefill and decode engines
 	tenants     []*tenantSpec
 	models      []string // the names that clients ask for
 	apis        []*api
 	entryPoints []entryPoint
-	// leaving is the share of clients that give up early.
+	// leaving is the share of clients that disconnect early.
 	leaving      float64
 	networkDelay time.Duration
-	// activities run side by side: the clients, and whatever happens to engines and nodes.
+	// activities run concurrently. They are the clients, and the events on engines and nodes.
 	activities []activity
 	// maxBodyBytes is 0 unless --body-budget is small enough to be filled.
 	maxBodyBytes int
 
-	// calm says that it has a workload, which the rest describes.
+	// calm is true if the scenario has a steady workload. The next fields describe that workload.
 	calm   bool
 	teams  []*team
 	chats  *chatPlan
@@ -53,9 +53,10 @@ type scenario struct {
 	full   *fullPlan
 	// streaming is the share of the requests that ask for a stream.
 	streaming float64
-	share     int // of the trial, in percent
+	share     int // the canary group's share, in percent
 
-	// hasLargePools makes the nodes schedule two engines as they would 1,000.
+	// hasLargePools makes the nodes use their scheduler for large pools, such as 1,000 engines,
+	// even for two engines.
 	hasLargePools bool
 }
 
@@ -71,14 +72,14 @@ type engineSpec struct {
 	ranks          int
 	role           engine.Role
 	context        int    // in tokens
-	lacks          string // a path
+	lacks          string // a path that the engine does not serve
 	keys           map[string]any
-	apiKeys        []string // that it takes, nil for any; world.mu guards it
+	apiKeys        []string // the keys that it accepts, nil for any; world.mu guards it
 	profile        engine.Profile
 	attention      engine.Attention
 	cpuTier        float64    // as a multiple of the GPU's cache, 0 for none
 	proxy          *proxyKind // nil for none
-	addedLater     bool       // to the nodes' settings
+	addedLater     bool       // not in the nodes' settings at the start
 }
 
 // tenantSpec is an entry of the keys file.
@@ -107,8 +108,8 @@ type limits struct {
 	CachedWeight float64 `json:"cached_token_weight,omitempty"`
 }
 
-// feature is one thing that a seed has or lacks. Each draws from its own dice, so leaving one out changes
-// little of the others.
+// feature is one thing that a seed may turn on. Each feature has its own random generator, so
+// removing one changes the others very little.
 type feature struct {
 	name string
 	// odds multiplies the chance of being drawn.
@@ -116,8 +117,8 @@ type feature struct {
 	draw func(*scenario, dice)
 }
 
-// drawFeatures returns the names of a seed's features. Odd seeds are calm. Of the rough ones, some have few
-// features, and some most.
+// drawFeatures returns the names of a seed's features. Odd seeds are calm. Some rough seeds have
+// few features, and others have most of them.
 func drawFeatures(seed uint64) (names []string) {
 	d := newDice(seed, "")
 	if seed%2 == 1 {
@@ -132,8 +133,8 @@ func drawFeatures(seed uint64) (names []string) {
 	return names
 }
 
-// newScenario is one node before a few vLLM engines, with single chats unless it is calm. The features then
-// draw in the order of their table.
+// newScenario starts with one node in front of a few vLLM engines, and with single-turn chats
+// unless the seed is calm. It then applies the features in the order of their table.
 func newScenario(seed uint64, names []string) *scenario {
 	s := &scenario{
 		seed: seed, features: names, nodes: 1, settings: map[string]any{}, files: map[string]string{},
@@ -163,7 +164,7 @@ func (s *scenario) addEngine(model string) *engineSpec {
 	return e
 }
 
-// set gives an option one of the values.
+// set sets an option to a random one of the values.
 func (s *scenario) set(d dice, option string, values ...any) {
 	s.settings[option] = oneOf(d, values...)
 }
@@ -173,7 +174,7 @@ func (s *scenario) start(d dice, run func(*world, dice)) {
 	s.activities = append(s.activities, activity{d.Uint64(), run})
 }
 
-// dice belong to one goroutine.
+// dice is a random generator for use by one goroutine.
 type dice struct{ *rand.Rand }
 
 func newDice(seed uint64, name string) dice {
@@ -190,7 +191,7 @@ func (d dice) duration(least, most time.Duration) time.Duration {
 	return least + time.Duration(d.Int64N(int64(most-least)+1))
 }
 
-// words returns so many bytes of text that no other call returns.
+// words returns random text of the given length.
 func (d dice) words(bytes int) string {
 	text := make([]byte, bytes)
 	for i := range text {
@@ -199,7 +200,7 @@ func (d dice) words(bytes int) string {
 	return string(text)
 }
 
-// letters returns a word that no other call returns.
+// letters returns a random word of the given length.
 func (d dice) letters(bytes int) string { return strings.ReplaceAll(d.words(bytes), " ", "_") }
 
 func oneOf[T any](d dice, values ...T) T { return values[d.IntN(len(values))] }

@@ -12,7 +12,8 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// stopForAWhile ends an engine in one of vLLM's ways, while requests of all kinds arrive, and starts it again.
+// stopForAWhile shuts an engine down in one of the ways in which vLLM stops, while requests for
+// several APIs arrive. It then restarts the engine.
 func (w *world) stopForAWhile(d dice, e *engineHost) {
 	cfg := engine.StopConfig{
 		Way:             oneOf(d, engine.StopWays()...),
@@ -44,7 +45,7 @@ func (w *world) stopForAWhile(d dice, e *engineHost) {
 	})
 }
 
-// stopOf returns the stop that a visit has met, or nil.
+// stopOf returns the engine shutdown that overlapped with a visit, or nil.
 func (w *world) stopOf(v *visit) *incident {
 	for _, way := range engine.StopWays() {
 		if i := w.incidentOf(v.engine.id, v.span, string(way)); i != nil {
@@ -54,7 +55,7 @@ func (w *world) stopOf(v *visit) *incident {
 	return nil
 }
 
-// answerText finds the pieces of generated text in an answer of any API.
+// answerText matches the pieces of generated text in a response of any API.
 var answerText = regexp.MustCompile(`"(?:content|text|delta)": ?"([a-z .]+)"`)
 
 func isWhole(answer []byte) bool {
@@ -63,7 +64,8 @@ func isWhole(answer []byte) bool {
 
 func (r *request) streams() bool { return bytes.Contains(r.body, []byte(`"stream":true`)) }
 
-// checkWhole reads the text of an answer that a client's library takes without an error.
+// checkWhole checks that a response that a client library would accept without an error has its
+// complete text.
 func (w *world) checkWhole(r *request) {
 	if r.api == nil || !r.api.generates || r.status != http.StatusOK || r.err != nil || errorEvent.Match(r.answer) {
 		return
@@ -80,8 +82,9 @@ func (w *world) checkWhole(r *request) {
 	}
 }
 
-// checkMovedOn judges a request whose first engine stopped before the client had any output. Envoy can't move one.
-// A failure is left to the excuses, none of which covers it while another engine could serve it.
+// checkMovedOn checks that a request is retried elsewhere if its first engine stopped before the
+// client received any output. Envoy can't do that, so requests through the picker are skipped. A
+// failure needs an excuse, and none applies while another engine could serve the request.
 func (w *world) checkMovedOn(r *request) {
 	if r.entryPoint != viaHTTP || r.api == nil || !r.api.generates || r.refusals != nil || r.left() || len(r.visits) == 0 {
 		return
@@ -92,7 +95,8 @@ func (w *world) checkMovedOn(r *request) {
 	}
 }
 
-// hadOutputFrom reports whether a visit has sent output that can't be taken back.
+// hadOutputFrom reports whether a visit has streamed output to the client, after which no retry is
+// possible.
 func (r *request) hadOutputFrom(v *visit) bool {
 	return r.streams() && v.status == http.StatusOK && answerText.Match(v.answer)
 }

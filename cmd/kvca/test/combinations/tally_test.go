@@ -12,9 +12,10 @@ import (
 type tally struct {
 	// Calm and Rough count the requests of such seeds by what happened to them.
 	Calm, Rough map[string]int
-	// Judged counts each check's cases, and JudgingRuns the runs in which it had any.
+	// Judged counts the cases to which each check applied, and JudgingRuns the runs that had any
+	// such case.
 	Judged, JudgingRuns map[promise]int
-	// Closest is the greatest part of its limit that a figure has reached.
+	// Closest is the largest fraction of its limit that each checked figure has reached.
 	Closest map[promise]float64
 	// Excused counts failed requests by the reason.
 	Excused map[string]int
@@ -47,7 +48,7 @@ func addCounts[K comparable](sum, counts map[K]int) {
 	}
 }
 
-// idleChecks returns the checks that have judged nothing.
+// idleChecks returns the checks that never applied.
 func (t tally) idleChecks() []promise {
 	return slices.DeleteFunc(slices.Clone(promises), func(p promise) bool { return t.Judged[p] > 0 })
 }
@@ -102,7 +103,7 @@ func (w *world) countOutcomes() {
 	}
 }
 
-func TestTallyNamesTheCheckThatNoRunHasJudged(t *testing.T) {
+func TestTallyReportsChecksThatNeverApplied(t *testing.T) {
 	sum := newTally()
 	for _, p := range promises {
 		run := newTally()

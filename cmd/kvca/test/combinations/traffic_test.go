@@ -12,7 +12,7 @@ import (
 	"kvca/cmd/kvca/test/nodetest"
 )
 
-// repeat starts a client after each pause until the busy time is over, and waits for them all.
+// repeat starts clients at random intervals for busyTime, and waits for all of them.
 func (w *world) repeat(d dice, meanPause time.Duration, client func(dice)) {
 	var clients sync.WaitGroup
 	defer clients.Wait()
@@ -25,7 +25,7 @@ func (w *world) repeat(d dice, meanPause time.Duration, client func(dice)) {
 	}
 }
 
-// askQuestions sends single prompts, some behind a common text.
+// askQuestions sends single-turn prompts, some of them with a shared prefix.
 func (w *world) askQuestions(d dice) {
 	common := d.words(3000)
 	w.repeat(d, oneOf(d, 400*time.Millisecond, time.Second), func(d dice) {
@@ -106,7 +106,8 @@ func (w *world) sendBursts(d dice) {
 
 var responseID = regexp.MustCompile(`"id": ?"(resp_[^"]*)"`)
 
-// continueResponses stores a response, has another tenant ask for it, and goes on from it.
+// continueResponses stores a response, lets a random tenant try to fetch it, and then continues it
+// with previous_response_id.
 func (w *world) continueResponses(d dice) {
 	w.repeat(d, 3*time.Second, func(d dice) {
 		first := w.newRequest(d)
@@ -130,7 +131,7 @@ func (w *world) continueResponses(d dice) {
 	})
 }
 
-// mistakes turn a good chat into a request that must be refused.
+// mistakes each turn a valid chat into a request that must be rejected.
 var mistakes = []func(w *world, r *request){
 	func(_ *world, r *request) {
 		r.method, r.path, r.body, r.refusals = http.MethodGet, "/favicon.ico", nil, []int{http.StatusNotFound}
@@ -161,7 +162,8 @@ var mistakes = []func(w *world, r *request){
 	},
 }
 
-// sendMistakes sends what clients get wrong, and prompts that are too long for any engine or for the gateway.
+// sendMistakes sends invalid requests, and prompts that are too long for any engine or for the
+// gateway.
 func (w *world) sendMistakes(d dice) {
 	w.repeat(d, time.Second, func(d dice) {
 		r := w.newRequest(d)

@@ -8,16 +8,17 @@ import (
 	"kvca/router/queue/waitlist"
 )
 
-// sender is who stands behind a tenant's key. The zero value names no user, and has the tenant's class.
+// sender is the end user and the service tier of a request. The zero value has no user ID, and has
+// the tenant's priority class.
 type sender struct {
 	user   string
 	isFlex bool
 }
 
-// person is the end user who sends one request at a time beside its team's backlog.
+// person is an end user who sends one request at a time while the same tenant has a backlog.
 const person = "person"
 
-// drawSender is for rough seeds.
+// drawSender returns a random sender for a request of a rough seed.
 func (s *scenario) drawSender(d dice) (by sender) {
 	if s.has("end-users") {
 		by.user = oneOf(d, "", "script", "script", person, d.letters(8))
@@ -26,7 +27,7 @@ func (s *scenario) drawSender(d dice) (by sender) {
 	return by
 }
 
-// nameSender puts the request's sender into its header or the members of its body.
+// nameSender writes the request's sender into its headers or into the fields of its body.
 func (r *request) nameSender(d dice, members map[string]any) {
 	if r.isFlex {
 		members["service_tier"] = "flex"
@@ -47,7 +48,7 @@ func (r *request) class() int {
 	return r.tenant.Class
 }
 
-// drawPerson adds a person to the first team's tenant.
+// drawPerson adds the end user person to the first team's tenant.
 func drawPerson(s *scenario, d dice) {
 	first := s.teams[0]
 	first.user = oneOf(d, "", "script")
@@ -65,8 +66,9 @@ func (w *world) checkLoggedUser(r *request) {
 	w.expect(promiseLoggedUser, r.lines[0].User == want, "want the user %q: %v", want, r)
 }
 
-// checkUsers counts the requests of a team's backlog that went ahead of its person: one in the round of the person's arrival,
-// and one in the next. Each further node may admit one before it has heard of the waiter.
+// checkUsers checks how many requests of a tenant's backlog overtook a request of the end user
+// person. One may do so in the round-robin round in which the request arrived, and one in the next.
+// Each additional node may admit one more before it learns of the queued request.
 func (h *sideHistory) checkUsers() {
 	for _, t := range h.turns {
 		if t.user != person || t.waiting.length() <= onItsWay {
@@ -79,7 +81,8 @@ func (h *sideHistory) checkUsers() {
 	}
 }
 
-// userHeader names the person of two requests in three, under the feature user-header.
+// userHeader specifies the end user of two requests in three if the seed has the feature
+// user-header.
 const userHeader = "X-User"
 
 // isNamedByProxy reports whether the request has tenantHeader in place of a key.
@@ -95,7 +98,8 @@ func (w *world) signedInAs(r *request) string {
 	return fmt.Sprint("employee-", r.number%3)
 }
 
-// personOf returns whose per_user limits the request counts for, within its tenant. Each tenant has one key.
+// personOf returns the user, within the tenant, whose per_user limits the request counts toward.
+// Each tenant has one key.
 func (w *world) personOf(r *request) string {
 	if w.isNamedByProxy(r) {
 		return cmp.Or(w.signedInAs(r), "unidentified clients")
@@ -103,7 +107,8 @@ func (w *world) personOf(r *request) string {
 	return cmp.Or(w.signedInAs(r), "its key")
 }
 
-// drawPerUserLimits leaves out the second tenant, which may be the modest one.
+// drawPerUserLimits sets per_user limits. It skips the second tenant, which drawModestTenant may
+// use.
 func drawPerUserLimits(s *scenario, d dice) {
 	for i, t := range s.withTenants() {
 		if i != 1 {
@@ -112,7 +117,8 @@ func drawPerUserLimits(s *scenario, d dice) {
 	}
 }
 
-// wasNearOwnLimit reports whether the traffic of the request's own person can explain a refusal.
+// wasNearOwnLimit reports whether the request's end user had enough concurrent requests to explain
+// a rejection.
 func (w *world) wasNearOwnLimit(r *request) bool {
 	concurrent := 0
 	for _, other := range w.beside(r) {

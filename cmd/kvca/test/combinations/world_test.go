@@ -14,7 +14,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// world plays a scenario, and keeps its history.
+// world runs a scenario and records its history.
 type world struct {
 	*scenario
 	t       *testing.T
@@ -24,14 +24,14 @@ type world struct {
 	began   time.Time
 	fleet   []*engineHost
 	servers sync.WaitGroup
-	salts   sync.Map // has each tenant by the salt that engines got for it, and that salt by its tenant
+	salts   sync.Map // maps each cache salt that engines received to its tenant, and each tenant to its salt
 
 	// mu guards what follows, the scenario's settings, and the records that these lists point to.
 	mu        sync.Mutex
-	gateways  []*gateway // every run of a node, the latest last
+	gateways  []*gateway // one for each start of a node, the latest last
 	requests  []*request // by number
 	incidents []*incident
-	aborts    []span // of those that succeeded
+	aborts    []span // the abort commands that succeeded
 	usage     usageReading
 	// allSettings has each version of the settings.
 	allSettings []map[string]any
@@ -42,16 +42,16 @@ type world struct {
 	failures map[promise]int
 }
 
-// span is a stretch of time since the world began.
+// span is a period, measured from the start of the run.
 type span struct{ from, to time.Duration }
 
 func (s span) overlaps(o span) bool { return s.from <= o.to && o.from <= s.to }
 func (s span) String() string       { return fmt.Sprintf("%.3f to %.3f s", s.from.Seconds(), s.to.Seconds()) }
 
-// widened begins and ends so much earlier and later.
+// widened returns s extended by before at its start and by after at its end.
 func (s span) widened(before, after time.Duration) span { return span{s.from - before, s.to + after} }
 
-// forever is the end of what has not ended.
+// forever is the end time of a span that has not ended yet.
 const forever = 1000 * time.Hour
 
 // incident is something that keeps an engine or a node from serving.
@@ -77,10 +77,11 @@ func newWorld(t *testing.T, s *scenario) *world {
 	return w
 }
 
-// startGap keeps the timers of two nodes from being due together, when Go would fire them in a random order.
+// startGap staggers the nodes' starts, so that their timers are not due at the same time. Go would
+// fire such timers in random order.
 const startGap = 1234567 * time.Nanosecond
 
-// play runs the activities to their end, and makes all checks.
+// play runs the activities to their end, and then runs all checks.
 func (w *world) play() {
 	for _, spec := range w.engines {
 		e := &engineHost{engineSpec: spec, w: w, host: w.network.Host(spec.id), removed: spec.addedLater}
@@ -96,7 +97,7 @@ func (w *world) play() {
 	w.awaitReady()
 	w.reloadFirstKeys()
 	checkBodyBudget := w.watchBodyBudget()
-	time.Sleep(spreadTime) // all nodes hear of each other's backends
+	time.Sleep(spreadTime) // let all nodes learn each other's backends
 	var running sync.WaitGroup
 	for _, a := range w.activities {
 		running.Go(func() { a.run(w, newDice(a.seed, "")) })
@@ -133,7 +134,7 @@ func (w *world) must(err error) {
 	}
 }
 
-// during notes an incident for as long as f runs.
+// during records an incident for as long as f runs.
 func (w *world) during(what, host string, f func()) {
 	i := &incident{what, host, span{w.now(), forever}}
 	w.locked(func() { w.incidents = append(w.incidents, i) })
@@ -147,7 +148,7 @@ func (w *world) locked(f func()) {
 	f()
 }
 
-// folder has the nodes' files, which are in memory.
+// folder is the directory of the nodes' files, which exist only in memory.
 var folder = nodetest.Path("") + "/"
 
 func (w *world) address(host string) string { return w.network.Host(host).IP().String() }
