@@ -16,7 +16,7 @@ const (
 	stampLine     = "Current time:"
 )
 
-// request is the body of a chat, or of a response if it has Input.
+// request is the body of a chat completion request, or of a Responses API request if it has Input.
 type request struct {
 	Model        string        `json:"model"`
 	Instructions string        `json:"instructions,omitempty"`
@@ -24,7 +24,7 @@ type request struct {
 	Input        []wireMessage `json:"input,omitempty"`
 	Previous     string        `json:"previous_response_id,omitempty"`
 	Stream       bool          `json:"stream"`
-	// AnswerBytes tells the engine about how long its answer is.
+	// AnswerBytes tells the fake engine roughly how long its response should be.
 	AnswerBytes int `json:"seed"`
 }
 

@@ -8,12 +8,12 @@ import (
 	"time"
 )
 
-// dice draws from a seed.
+// dice is a seeded random generator.
 type dice struct{ *rand.Rand }
 
 func newDice(seed uint64) dice { return dice{rand.New(rand.NewPCG(seed, 11))} }
 
-// between returns a number whose logarithm is spread evenly.
+// between returns a log-uniform random number from low to high.
 func (d dice) between(low, high float64) float64 { return low * math.Pow(high/low, d.Float64()) }
 
 // about returns 0.5 to 1.5 times n.
@@ -39,7 +39,7 @@ var (
 	operators = []string{" := ", "(", ").", ", ", " + ", "[i] = ", ")\n\t", " != nil {\n\t\t", "\n\t}\n\t", "_"}
 )
 
-// text returns about so many bytes.
+// text returns random text of roughly the given length.
 func (d dice) text(k kind, bytes int) string {
 	var b strings.Builder
 	for b.Len() < bytes {
@@ -80,7 +80,7 @@ func (d dice) message(role string, c content) message {
 
 // application is one kind of client.
 type application struct {
-	// systems is the number of its different system texts.
+	// systems is the number of distinct system prompts.
 	systems              int
 	system, first, later content
 	// mixed says that half of the later messages are short questions.
@@ -119,7 +119,7 @@ func label(isSet bool, name string) string {
 	return ""
 }
 
-// conversation is what one client sends, whatever the fleet.
+// conversation is what one client sends. It does not depend on the fleet.
 type conversation struct {
 	application
 	start  time.Duration
@@ -130,16 +130,17 @@ type conversation struct {
 type turn struct {
 	message message
 	node    int
-	pause   time.Duration // before it
+	pause   time.Duration // before the turn
 }
 
 // fleet describes the engines and the nodes. A remedy changes it.
 type fleet struct {
 	engines, nodes           int
 	blockTokens, cacheTokens int
-	// tierTokens is a CPU tier behind each cache.
+	// tierTokens is the size of each engine's CPU offloading cache.
 	tierTokens int
-	// tellsCache says that the engines' metrics have the sizes of caches and blocks.
+	// With tellsCache, the engines' metrics report the cache size and the block size. With
+	// sharesStore, all engines share one KV store.
 	tellsCache, sharesStore bool
 	tokensPerSecond         int
 	ttl, sessionWait        time.Duration
@@ -181,7 +182,7 @@ func newDraw(seed uint64) draw {
 		w.addConversations(d, a)
 	}
 	all, longest := w.countTokens()
-	share := d.between(0.03, 0.5) // of all tokens that the caches hold
+	share := d.between(0.03, 0.5) // the share of all tokens that the caches hold
 	if d.chance(0.35) {
 		share = d.between(0.7, 6)
 	}
@@ -211,8 +212,8 @@ func (w *draw) addConversations(d dice, a application) {
 	}
 }
 
-// countTokens returns about how many different tokens the traffic has, and the tokens of its
-// longest conversation.
+// countTokens returns the approximate number of distinct tokens in the traffic, and the length of
+// its longest conversation.
 func (w *draw) countTokens() (all, longest int) {
 	systems := map[string]int{}
 	for _, c := range w.conversations {

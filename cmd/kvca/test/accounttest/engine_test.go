@@ -64,7 +64,7 @@ func (m message) appendTokens(tokens []uint64) []uint64 {
 	return append(tokens, end)
 }
 
-// blocksOf names each whole block by all tokens up to its end.
+// blocksOf returns a hash for each full block, which covers all tokens up to the block's end.
 func blocksOf(tokens []uint64, size int) (blocks []uint64) {
 	hash := uint64(0)
 	for i, token := range tokens {
@@ -77,7 +77,7 @@ func blocksOf(tokens []uint64, size int) (blocks []uint64) {
 
 // cache evicts the least recently used block, and a prompt's last block first.
 type cache struct {
-	most   int // blocks
+	most   int // the capacity in blocks
 	order  list.List
 	byName map[uint64]*list.Element
 }
@@ -105,10 +105,11 @@ func (c *cache) use(blocks []uint64) {
 	}
 }
 
-// truth is what the engines know of all prompt tokens.
+// truth is the engines' ground truth about all prompt tokens.
 type truth struct{ prompt, cached, elsewhere, evicted int64 }
 
-// engines are all of one fleet. They look into each other's caches to find the true cause of a miss.
+// engines has all engines of one fleet. They inspect each other's caches to find the true cause of
+// a miss.
 type engines struct {
 	fleet
 	mu      sync.Mutex
@@ -117,7 +118,7 @@ type engines struct {
 	truth   truth
 }
 
-// engine computes one prompt at a time, and writes all answers side by side.
+// engine prefills one prompt at a time, and decodes all responses concurrently.
 type engine struct {
 	*engines
 	cache     *cache
@@ -180,7 +181,7 @@ func (e *engine) history(id string) []message {
 	return slices.Clone(e.responses[id])
 }
 
-// timePerToken is measured for an answer.
+// timePerToken is the decode time of one output token.
 const timePerToken = 10 * time.Millisecond
 
 func (e *engine) generate(w http.ResponseWriter, r *http.Request) {
@@ -216,8 +217,9 @@ func (e *engine) generate(w http.ResponseWriter, r *http.Request) {
 	u.write(w, &q, id, answer.text)
 }
 
-// prefill counts the truth of a prompt, and waits until it is computed. It returns the cached tokens. No other engine could have taken
-// a pinned request.
+// prefill adds a prompt to the ground truth, waits until the prompt is computed, and returns its
+// cached tokens. A pinned request has a previous_response_id, so no other engine could have served
+// it.
 func (e *engine) prefill(blocks []uint64, tokens int, isPinned bool) (cached int) {
 	e.mu.Lock()
 	reusable := blocks[:(tokens-1)/e.blockTokens] // the last token is always computed
@@ -242,7 +244,7 @@ func (e *engine) prefill(blocks []uint64, tokens int, isPinned bool) (cached int
 	return cached
 }
 
-// finish caches a prompt with its answer, and stores their messages.
+// finish caches a prompt with its response, and stores their messages.
 func (e *engine) finish(blocks []uint64, id string, messages []message) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -256,7 +258,7 @@ func (e *engine) finish(blocks []uint64, id string, messages []message) {
 // usage has the tokens of one request.
 type usage struct{ prompt, cached, answer int }
 
-// write ends the answer to q.
+// write writes the end of the response to q.
 func (u usage) write(w http.ResponseWriter, q *request, id, text string) {
 	counts := fmt.Sprintf(`{"prompt_tokens":%d,"completion_tokens":%d,"prompt_tokens_details":{"cached_tokens":%d}}`, u.prompt, u.answer, u.cached)
 	if q.Stream {

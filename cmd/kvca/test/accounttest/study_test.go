@@ -20,17 +20,19 @@ var (
 	noRemedies = flag.Bool("no-remedies", false, "play no draw a second time with its remedy")
 )
 
-// fixedSeeds are so few that each must keep all bounds. They are far from all of them, since runs of one seed differ by a point or two.
+// fixedSeeds are too few to allow a miss, so each must meet all bounds. Each has a wide margin,
+// because runs of one seed differ by a point or two.
 const fixedSeeds = "2,29,126,148,205,226,1032,1069,1086,1148"
 
-// The bounds. Points are percent of all prompt tokens.
+// The bounds of the study. A point is one percent of all prompt tokens.
 const (
 	mostFalsePoints     = 2
 	leastEvictingPoints = 10
 	mostErrorPoints     = 5
-	// leastGainPoints is by how much a remedy must raise the hit rate. Chance alone moves it by less.
+	// leastGainPoints is the minimum by which a remedy must raise the hit rate. Random variation is
+	// smaller.
 	leastGainPoints = 0.5
-	// leastRightShare of the draws must keep the last two bounds.
+	// leastRightShare is the share of the draws that must meet mostErrorPoints and leastGainPoints.
 	leastRightShare = 0.95
 )
 
@@ -54,7 +56,7 @@ var steps = []step{
 
 func (s step) isIn(advice string) bool { return strings.Contains(strings.ToLower(advice), s.words) }
 
-// score counts the draws to which a bound applies, and names those that break it.
+// score counts the draws to which a bound applies, and lists the seeds that break it.
 type score struct {
 	draws  int
 	broken []uint64
@@ -85,7 +87,7 @@ func TestStudyAccountAndRemediesOfRandomTraffic(t *testing.T) {
 	for _, seed := range chooseSeeds(t) {
 		d := newDraw(seed)
 		o := play(t, &d, d.fleet)
-		if o.told.CachedTokens == nil { // play has said why
+		if o.told.CachedTokens == nil { // play has already reported the error
 			return
 		}
 		a := o.told.Account()
@@ -109,8 +111,9 @@ func TestStudyAccountAndRemediesOfRandomTraffic(t *testing.T) {
 	remedied.judge(t, "each remedy raises the hit rate", leastRightShare)
 }
 
-// tryRemedies plays a draw again for each remedy, with a random one of the steps that it names. It returns the least gain in points.
-// A remedy that names no known step gains nothing.
+// tryRemedies runs a draw again for each remedy, with a random one of the steps that the remedy
+// mentions. It returns the smallest gain in points. A remedy that mentions no known step has a gain
+// of 0.
 func tryRemedies(t *testing.T, d *draw, before *outcome) (text string, least float64) {
 	least = math.Inf(1)
 	for _, r := range before.told.Remedies {

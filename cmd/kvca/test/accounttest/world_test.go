@@ -25,15 +25,15 @@ type world struct {
 	t       *testing.T
 	network *simtest.Network
 	client  *http.Client
-	nodes   []string // each ready for a port
+	nodes   []string // base URLs without a port
 }
 
-// outcome is what the engines know of one run, and what a node says of it.
+// outcome has the engines' ground truth for one run, and what a node reports about that run.
 type outcome struct {
 	truth
 	told accounting.ModelCache
-	// advice has the remedies of the account, and the remedies of the findings that status had
-	// meanwhile.
+	// advice has the remedies from GET /cache, and the advice of the findings that status showed
+	// during the run.
 	advice []string
 }
 
@@ -112,7 +112,7 @@ func (w *world) startNodes(f fleet, backends []nodetest.Config) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	for _, host := range hosts {
-		time.Sleep(1234567 * time.Nanosecond) // no two nodes have timers that are due together
+		time.Sleep(1234567 * time.Nanosecond) // stagger the nodes' timers
 		c := nodetest.NewConfig(host, join...)
 		c["backend"] = backends
 		c["policy"] = f.policy
@@ -129,7 +129,7 @@ func (w *world) startNodes(f fleet, backends []nodetest.Config) (stop func()) {
 		if err != nil {
 			w.t.Fatal(err)
 		}
-		running.Go(func() { _ = n.Run(ctx) }) // a killed host's ports fail
+		running.Go(func() { _ = n.Run(ctx) }) // Run fails when the host is killed
 		w.nodes = append(w.nodes, "http://"+host.IP().String())
 	}
 	return func() {
@@ -143,7 +143,7 @@ func (w *world) startNodes(f fleet, backends []nodetest.Config) (stop func()) {
 
 const adminToken = "the-token-of-the-admin-api-0123456789"
 
-// ask decodes an answer of the first node's admin API.
+// ask decodes a response of the first node's admin API.
 func (w *world) ask(path string, into any) {
 	r, _ := http.NewRequest(http.MethodGet, w.nodes[0]+nodetest.AdminPort+path, nil) // the URL is valid
 	r.Header.Set("Authorization", "Bearer "+adminToken)
@@ -156,7 +156,7 @@ func (w *world) ask(path string, into any) {
 	}
 }
 
-// read returns the body of an answer with the status 200.
+// read returns the body of a response, or an error unless the status is 200.
 func read(answer *http.Response, err error) ([]byte, error) {
 	if err != nil {
 		return nil, err

@@ -19,40 +19,42 @@ const (
 // The ways of setting max_tokens.
 const (
 	noLimit    = "no-limit"
-	exactLimit = "exact-limit" // each answer reaches its own
-	looseLimit = "loose-limit" // three times the mean answer
+	exactLimit = "exact-limit" // each response reaches its max_tokens
+	looseLimit = "loose-limit" // three times the mean response length
 )
 
-// shape is a mean request. Its lengths are in tokens.
+// shape describes a batch's average request. Its lengths are in tokens.
 type shape struct {
 	prompt, picture, answer int
 	choices                 int
-	// One of so many documents, each of the length document, precedes the prompt.
+	// Each prompt starts with a shared document. documents is their number, and document their
+	// length.
 	documents, document int
 }
 
-// batch is a tenant whose clients each send one request after another. They are enough to fill the fleet by themselves.
+// batch is a tenant whose clients each send one request after another. It has enough clients to
+// saturate the fleet by itself.
 type batch struct {
 	shape
 	tenant, model, kind, limit string
 	weight                     int
 	streams                    bool
 	clients                    int
-	rampSeconds                int // within which all clients start
-	users                      int // with names
-	// namesClients makes each client an end user.
+	rampSeconds                int // all clients start within this time
+	users                      int // the number of distinct end user IDs
+	// namesClients gives each client its own end user ID.
 	namesClients bool
-	name         string // of the end user, or ""
-	// turns is the length of each client's conversations, in which it sends the answers back. 0 is single requests.
+	name         string // the end user ID, or ""
+	// turns is the number of turns in each client's conversations. 0 means single requests.
 	turns   int
 	silence silence
 	timeout timeout
 }
 
-// timeout is when a client gives up. The zero value never does.
+// timeout is a client's request timeout. The zero value means no timeout.
 type timeout struct {
 	seconds int
-	// isNamed sends it in a header, as the SDKs do.
+	// isNamed makes the client send its timeout in a header, as the SDKs do.
 	isNamed bool
 }
 
@@ -80,11 +82,12 @@ func drawBatchOf(d dice, f fleet, tenant, kind string, s shape) batch {
 	return b
 }
 
-// drawShape keeps a mean prompt within a second of prefill, since no gateway can get a chat past a prompt that has begun.
+// drawShape returns a random shape for a kind of batch. It keeps the mean prompt within one second
+// of prefill, because no gateway can let a chat overtake a prefill that has begun.
 func drawShape(d dice, f fleet, kind string) shape {
 	longest := min(f.speed(), f.MaxModelLen*2/5)
 	shortest := 0
-	if f.kind == llamaCpp { // so that its context often runs out before its slots
+	if f.kind == llamaCpp { // so that the engine often runs out of context before it runs out of slots
 		shortest = longest / 2
 	}
 	switch kind {

@@ -11,35 +11,40 @@ import (
 	"kvca/bench/lab/report"
 )
 
-// The goals of auto.
+// The goals for --max-active auto.
 const (
-	// Throughput against no queue: the geometric mean and the worst of the batches beside chats with a generous goal, and the
-	// worst lone tenant.
+	// Minimum throughput, relative to a run without a queue. The first two are the geometric mean
+	// and the worst case for batches that run with chats whose time_per_token is generous. The
+	// third is the worst case for a single tenant.
 	leastBatchMean = 0.88
 	leastBatch     = 0.6
 	leastLone      = 0.9
-	// The same mean without a goal, on two engines or more.
+	// The same mean if the chats have no time_per_token, on two or more engines.
 	leastPacedDense   = 0.80
 	leastPacedExperts = 0.70
-	// The chats' median token may take mostSlowdown times as long as alone, or quickSeconds. It may take longer in one of
-	// drawsPerCrawl draws that have tokens.
+	// The chats' median time per token may be mostSlowdown times what it is without the batch, or
+	// quickSeconds. One in drawsPerCrawl draws with generated tokens may exceed that.
 	mostSlowdown  = 2.5
 	quickSeconds  = 0.032
 	drawsPerCrawl = 20
-	// That bound holds for each slice of a visit too, except in one of drawsPerOvershoot draws.
+	// The same bound holds for each time slice after chats join a running batch, except in one of
+	// drawsPerOvershoot draws.
 	drawsPerOvershoot = 20
-	// The p90 of the chats' first token may exceed theirs alone by mostDelaySeconds, and by more in one of drawsPerLate draws.
+	// The batch may add mostDelaySeconds to the chats' p90 time to first token. One in drawsPerLate
+	// draws may exceed that.
 	mostDelaySeconds = 2
 	drawsPerLate     = 20
-	// A team's share may be mostSharePoints from its weight's, and further in one of drawsPerUnfair draws.
+	// A team's share may differ by mostSharePoints percentage points from what its weight entitles
+	// it to. One in drawsPerUnfair draws may exceed that.
 	mostSharePoints = 10
 	drawsPerUnfair  = 10
-	// In a light draw the mean answer may take mostLightSlowdown times as long as without a queue, and longer in one of drawsPerWait.
+	// Under light load, the mean latency may be mostLightSlowdown times what it is without a queue.
+	// One in drawsPerWait draws may exceed that.
 	mostLightSlowdown = 1.05
 	drawsPerWait      = 20
 )
 
-// results are judged together.
+// results are the results of several draws, which are evaluated together.
 type results []result
 
 func (rs results) where(keep func(result) bool) results {
@@ -62,7 +67,8 @@ func (rs results) withTokens() results {
 	return rs.where(func(r result) bool { return r.fleet.kind != embedder })
 }
 
-// throughput returns the geometric mean, which is NaN without a draw, and the least.
+// throughput returns the geometric mean and the minimum over the draws. The mean is NaN if there
+// are no draws.
 func (rs results) throughput(of func(result) float64) (mean, worst float64) {
 	logs := 0.0
 	worst = 1
@@ -73,14 +79,14 @@ func (rs results) throughput(of func(result) float64) (mean, worst float64) {
 	return math.Exp(logs / float64(len(rs))), worst
 }
 
-// reportBounds prints the goals that the draws can show, and checks that no request has failed.
+// reportBounds prints each goal that applies to these draws, and checks that no request has failed.
 func (rs results) reportBounds(out *report.Writer) {
 	mean := func(whose string, some results, of func(result) float64, least float64) {
 		if mean, _ := some.throughput(of); len(some) > 0 {
 			out.GoalAtLeast(mean, least, "the mean throughput of %s is %.3f; at least %g", whose, mean, least)
 		}
 	}
-	// within is the goal that all draws, or all but one in drawsPerMiss, keep a bound.
+	// within reports the goal that at most one in drawsPerMiss draws misses a bound.
 	within := func(what string, some results, misses func(result) bool, drawsPerMiss int) {
 		if len(some) == 0 {
 			return
@@ -108,7 +114,7 @@ func (rs results) reportBounds(out *report.Writer) {
 	out.Check(len(refused) == 0, "the queue refuses a light load in %d draws%s", len(refused), refused.seeds())
 }
 
-// seeds names the draws at the end of a sentence, as the flag that plays them again.
+// seeds returns a suffix for a message, with the -draws flag that reruns these draws.
 func (rs results) seeds() string {
 	if len(rs) == 0 {
 		return ""

@@ -14,37 +14,38 @@ const (
 	// followUpTokens is the mean length of a user's later messages.
 	followUpTokens = 60
 	jumpFactor     = 10
-	// leadSeconds is how long before the batch the chats begin, unless they are silent at first.
+	// leadSeconds is how long before the batch the chats begin, unless the draw starts them later.
 	leadSeconds = 15
 )
 
-// chats is the tenant of the first class. On an embedder its requests are single queries.
+// chats describes the interactive tenant, which has the higher priority class. On an embedding
+// engine, its requests are single queries.
 type chats struct {
-	prompt, answer int     // mean tokens; the prompt is that of a first turn
-	rate           float64 // turns a second
+	prompt, answer int     // mean tokens; prompt is for a first turn
+	rate           float64 // turns per second
 	from           float64 // seconds from the batch's start
 	model          string
-	// Unless returnAt is 0, they go after visitSeconds, and return at that second.
+	// If returnAt is not 0, the chats stop after visitSeconds, and resume at that second.
 	returnAt float64
 	// From jumpAt on, unless that is 0, the rate is jumpFactor times as high.
 	jumpAt float64
-	// pause is the least time between an answer and its follow-up, in seconds.
+	// pause is the minimum time between a response and its follow-up, in seconds.
 	pause   float64
-	limited bool // by max_tokens
+	limited bool // the requests have max_tokens
 	// isRegular sends turns at equal intervals, as a monitor does.
 	isRegular bool
-	users     int // with names
+	users     int // the number of distinct end user IDs
 	silence   silence
 	goal      time.Duration // their time_per_token, or 0
 }
 
-// drawChats gives the chats 3 to 10 % of the resource of which they need most. It allows for steps that take twice as long as on
-// an idle engine.
+// drawChats returns chats that use 3 to 10 % of their bottleneck resource. It assumes that steps
+// take twice as long as on an idle engine.
 func drawChats(d dice, f fleet) chats {
 	c := chats{model: model, prompt: d.between(100, min(2000, f.MaxModelLen/12)), answer: d.between(50, 200)}
 	c.from = oneOf[float64](d, -leadSeconds, -leadSeconds, 15)
 	c.limited = f.kind == llamaCpp || oneOf(d, true, false)
-	if f.attention != engine.FullAttention { // so that most answers fill a block
+	if f.attention != engine.FullAttention { // so that most responses fill a block
 		c.answer = max(c.answer, f.Profile.BlockTokens*2/3)
 	}
 	if f.kind == embedder {
@@ -79,10 +80,11 @@ type conversation struct {
 	turns   int
 }
 
-// runChats sends turns at random times that don't depend on the answers, so a stall does not thin out its own samples.
+// runChats sends turns open-loop, at random times that don't depend on the responses. So a stall
+// does not reduce the number of samples taken during it.
 func (w *world) runChats() {
 	d := newDice(w.seed, 1)
-	paused := make(chan conversation, 16) // a further one ends
+	paused := make(chan conversation, 16) // a conversation that does not fit ends
 	w.sleepUntil(w.chats.from)
 	for w.now() < w.end {
 		go w.sendTurn(d.fork(), paused)

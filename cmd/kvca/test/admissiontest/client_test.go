@@ -15,7 +15,8 @@ import (
 	"kvca/cmd/kvca/test/nodetest"
 )
 
-// tokensPerWrite is how many tokens the later events of a batch's stream have. Those of a chat have one, since the gateway times them.
+// tokensPerWrite is the number of tokens per event in a batch's stream, after the first events. A
+// chat's events have one token each, because the gateway times them.
 const tokensPerWrite = 32
 
 // request is what a client asks for. Its texts need no escaping in JSON.
@@ -26,10 +27,10 @@ type request struct {
 	embeds, streams bool
 	choices         int
 	maxTokens       int    // 0 for none
-	users           int    // of which it names one, 0 for no name
-	user            string // the end user, unless users names one
+	users           int    // the user ID is drawn from this many; 0 for none
+	user            string // the end user ID, if users is 0
 	timeout         timeout
-	// Only the engine learns these.
+	// These fields go to the simulated engine in headers that the gateway does not interpret.
 	answerTokens, pictureTokens int
 	silence                     silence
 }
@@ -57,17 +58,18 @@ func (r request) encode(d dice) (path, body string) {
 	return "/v1/chat/completions", `{` + options + `,"messages":[` + r.history + `{"role":"user","content":` + content + `}]}`
 }
 
-// exchange is what a client has seen of a request. Its times are seconds from the batches' start. Guarded by world.mu.
+// exchange is a client's record of one request. Its times are seconds since the batches started.
+// world.mu guards it.
 type exchange struct {
 	tenant            string
-	sent, first, last float64 // first and last are of its tokens, if it has any
+	sent, first, last float64 // first and last are the times of its first and last token, if any
 	tokens, cached    int
 	ended             bool
-	beginsLate        bool // by its silence
+	beginsLate        bool // its silence delays the first token
 	failure           error
 }
 
-// secondsPerToken needs two tokens.
+// secondsPerToken returns the mean time per output token. It needs at least two tokens.
 func (x *exchange) secondsPerToken() float64 { return (x.last - x.first) / float64(x.tokens-1) }
 
 // runBatch starts a batch's clients. After a failure a client pauses for a second.
@@ -101,7 +103,7 @@ func (w *world) converse(d dice, b batch) (ok bool) {
 	}
 }
 
-// send asks a random node, and returns the answer's text.
+// send sends a request to a random node, and returns the generated text.
 func (w *world) send(d dice, r request) (answer string, ok bool) {
 	header, beginsLate := r.silence.drawHeaders(d, r.answerTokens)
 	x := &exchange{tenant: r.tenant, sent: w.now(), beginsLate: beginsLate}
@@ -153,7 +155,7 @@ func (w *world) post(d dice, r request, header http.Header) (*http.Response, err
 	return client.Do(req)
 }
 
-// readAnswer notes the tokens as they come. An embedding counts as one token.
+// readAnswer records the tokens as they arrive. An embedding counts as one token.
 func (w *world) readAnswer(resp *http.Response, x *exchange) (string, error) {
 	defer resp.Body.Close()
 	var answer strings.Builder

@@ -16,15 +16,15 @@ func newDice(seed, stream uint64) dice { return dice{rand.New(rand.NewPCG(seed, 
 
 func (d dice) fork() dice { return newDice(d.Uint64(), d.Uint64()) }
 
-// between draws from low to high, evenly on a logarithmic scale.
+// between returns a log-uniform random number from low to high.
 func (d dice) between(low, high int) int {
 	return int(math.Round(float64(low) * math.Pow(float64(high)/float64(low), d.Float64())))
 }
 
-// around draws evenly from a half to one and a half times the mean.
+// around returns a uniform random number from 0.5 to 1.5 times the mean.
 func (d dice) around(mean int) int { return mean - mean/2 + d.IntN(mean/2*2+1) }
 
-// text returns so many tokens of the simulated tokenizer, which have four bytes each.
+// text returns random text with the given number of tokens. A simulated token has four bytes.
 func (d dice) text(tokens int) string {
 	raw := make([]byte, 0, 2*tokens+8)
 	for len(raw) < 2*tokens {

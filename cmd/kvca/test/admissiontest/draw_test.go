@@ -12,43 +12,47 @@ const (
 	lone      = "lone"
 )
 
-// scenarios has a length that gives each kind of engine each entry in 50 seeds.
+// scenarios has five entries, so that 50 consecutive seeds combine each kind of engine with each
+// entry.
 var scenarios = []string{withChats, twoTeams, withChats, lone, withChats}
 
 const (
-	// cpuSeconds is what a run should take at most, by estimateCPU. It keeps fast fleets small.
+	// cpuSeconds is the CPU budget of a run, according to estimateCPU. It keeps fleets of fast
+	// engines small.
 	cpuSeconds = 1.2
-	// longSeconds is how long a cheap draw goes on, so that slow cycles of learning and forgetting show.
+	// longSeconds is the duration of a cheap draw. It is long enough to reveal slow cycles in which
+	// the gateway learns and forgets an estimate.
 	longSeconds = 120
-	// longestLegSeconds is well below the time after which a prefill leg is given up.
+	// longestLegSeconds is well below the timeout for a request to a prefill engine.
 	longestLegSeconds = 18
-	// leastChats is how many chats a p90 is to rest on.
+	// leastChats is the minimum number of chats from which a p90 is computed.
 	leastChats = 40
 )
 
-// draw is all that a seed decides. Its times are seconds from the batches' start.
+// draw is the setup that one seed generates. Its times are seconds since the batches started.
 type draw struct {
 	seed     uint64
 	scenario string
 	nodes    int
 	fleet    fleet
 	batches  []batch
-	chats    chats // with a rate of 0 in other scenarios
-	// Throughput and shares count from warm to end.
+	chats    chats // the rate is 0 in scenarios without chats
+	// Throughput and shares are measured in the window from warm to end.
 	warm, end float64
-	// chatsFrom is from when the chats count.
+	// chatsFrom is the time from which chats are measured.
 	chatsFrom float64
 	isPlain   bool // see dropSilences
 	// hasNoClasses gives all tenants the default class. With sharesKey, they are end users of the first tenant's key.
 	hasNoClasses, sharesKey bool
 }
 
-// newDraw decides the kinds and the speed once, so that the bound on CPU can't favor any. It draws the sizes until they suit.
+// newDraw returns the setup for a seed. It picks the kinds of engine and batch and the engine's
+// speed only once, so that the CPU budget does not bias them. It redraws the sizes until they fit.
 func newDraw(seed uint64) draw {
 	switch {
 	case seed >= firstSituation:
 		return situationDraw(seed)
-	case seed >= firstHybrid: // as below
+	case seed >= firstHybrid: // handled below, like an ordinary seed
 	case seed >= firstHybridTeams:
 		return hybridTeams(seed)
 	case seed >= firstVisit:
@@ -99,8 +103,9 @@ func (w *draw) drawTraffic(d dice, batchKind string) {
 	}
 }
 
-// drawRoles gives some fleets an adapter on a part of the engines, or prefill engines. Of two teams the lighter one uses the
-// adapter, so that its engines allow its share. Teams get no prefill engines, since a share would be of two resources.
+// drawRoles gives some fleets prefill engines, or a LoRA adapter on some of the engines. With two
+// teams, the one with the lower weight uses the adapter, so that those engines are enough for its
+// share. Two teams never get prefill engines, because they would then share two resources.
 func (w *draw) drawRoles(d dice) {
 	f, b := &w.fleet, &w.batches[0]
 	maySplit := (f.kind == dense || f.kind == fewSlots || f.kind == gaugesOnly) && w.scenario != twoTeams && b.kind != choices
@@ -108,7 +113,8 @@ func (w *draw) drawRoles(d dice) {
 	case chance < 2 && maySplit:
 		f.prefillEngines = oneOf(d, 1, f.engines)
 		f.split = oneOf(d, "always", "cost")
-		// Without a queue, legs would else time out and be computed by the decode engines, which "always" does not ask for.
+		// Add enough prefill engines. Otherwise, in the run without a queue, prefill requests would
+		// time out and the decode engines would compute them, contrary to --split always.
 		if backlog := float64(b.clients) * estimateFull(*f, b.shape).promptSeconds; f.split == "always" {
 			f.prefillEngines = max(f.prefillEngines, int(math.Ceil(backlog/longestLegSeconds)))
 		}
@@ -125,8 +131,9 @@ func (w *draw) drawRoles(d dice) {
 	}
 }
 
-// setWindow lets the first answers end before the window, and three further rounds within it. A slow fleet gets the time for
-// 150 requests, so that chance does not decide its figures.
+// setWindow sets the measurement window. It starts after the first responses have ended, and covers
+// three more rounds of responses. A slow fleet gets enough time for 150 requests, to limit the
+// noise in its figures.
 func (w *draw) setWindow() {
 	w.warm = 10
 	length := 30.0
@@ -141,7 +148,8 @@ func (w *draw) setWindow() {
 	}
 }
 
-// hasOneScarceResource reports whether two teams clearly run out of the same resource. Otherwise no share is the right one.
+// hasOneScarceResource reports whether two teams clearly have the same bottleneck resource.
+// Otherwise their fair shares are not well defined.
 func (w draw) hasOneScarceResource() bool {
 	if w.scenario != twoTeams {
 		return true
@@ -151,12 +159,13 @@ func (w draw) hasOneScarceResource() bool {
 	return a.scarce == b.scarce && min(a.margin, b.margin) >= 1.3
 }
 
-// saturates reports whether the draw has that scenario, and fills its fleet. Visits are judged apart.
+// saturates reports whether the draw has the given scenario and saturates its fleet. It is false
+// for draws whose chats come and go, which are evaluated separately.
 func (w draw) saturates(scenario string) bool {
 	return w.scenario == scenario && !w.isLight() && !w.isVisit()
 }
 
-// scarce is what the first batch runs out of.
+// scarce returns the first batch's bottleneck resource.
 func (w draw) scarce() resource { return estimateFull(w.fleet, w.batches[0].shape).scarce }
 
 func (w draw) estimateCPU() float64 {

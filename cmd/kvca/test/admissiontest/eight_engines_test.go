@@ -7,8 +7,9 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// The seeds from firstFixedFleet on are no random draws, but chats beside a classification on eight engines. Their last digit
-// chooses the chats. They have three nodes if the digit before is odd, and else one.
+// The seeds from firstFixedFleet on are fixed setups: chats and a classification batch on eight
+// engines. The last digit of the seed selects the kind of chats. If the digit before it is odd,
+// there are three nodes, and otherwise one.
 const (
 	firstFixedFleet = 9_000_000_000
 
@@ -31,7 +32,7 @@ func eightEngines(seed uint64) draw {
 		w.chats.prompt = 9000
 		w.chats.rate = 1
 		w.chats.pause = 30
-		w.chatsFrom = 100 // the first follow-ups have to show that conversations go on
+		w.chatsFrom = 100 // the gateway must first see follow-ups, to learn that conversations continue
 		w.end = 280
 	case tenfoldJump:
 		w.chats.rate = 2
@@ -42,11 +43,13 @@ func eightEngines(seed uint64) draw {
 	return w
 }
 
-// leastKept has the parts that must be left of the batch's throughput and of the chats' cache hits. The long conversations need more
-// than the two caches that they may keep; without those they have under a tenth of their hits.
+// leastKept has the minimum fractions of the batch's throughput and of the chats' cache hits that
+// must remain. The long conversations need more cache than the two engines that the chats may keep.
+// Without those engines, they get under a tenth of their hits.
 //
-// Go's scheduler makes repeats of a seed differ, so each bound lies well outside their range. After the jump the chats need much of the fleet, and each
-// further engine that they take costs the batch up to an eighth. There the batch must only not be shut out.
+// Go's scheduler makes repeats of a seed differ, so each bound lies well outside their range. After
+// the tenfold jump, the chats need much of the fleet, and each engine that they take costs the
+// batch up to an eighth. That bound only checks that the batch does not starve.
 var leastKept = [...]struct{ batch, hits float64 }{shortConversations: {0.8, 0.75}, longConversations: {0.75, 0.4}, tenfoldJump: {0.3, 0.6}}
 
 func TestStudyChatsGatherOnFewOfEightEngines(t *testing.T) {

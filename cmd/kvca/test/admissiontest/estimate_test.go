@@ -9,20 +9,22 @@ const (
 	memory resource = iota
 	slots
 	prefill
-	resources // their number
+	resources // the number of resources
 )
 
 func (r resource) String() string { return [...]string{"memory", "slots", "prefill"}[r] }
 
-// fullRank estimates a rank that is full of equal requests. It sizes a draw, and weighs prompt tokens against output tokens.
+// fullRank is an estimate for a rank that is saturated with identical requests. It is used to size
+// a draw, and to weigh prompt tokens against output tokens.
 type fullRank struct {
 	sequences float64 // that run at once
 	scarce    resource
-	margin    float64 // how many times as many sequences the next resource allows
+	margin    float64 // the second-tightest resource's limit, as a multiple of the tightest
 
-	// The rank's time that one prompt, one output token and a whole request take.
+	// These are the seconds of the rank's time that one prompt, one output token and one whole
+	// request use.
 	promptSeconds, tokenSeconds, requestSeconds float64
-	answerSeconds                               float64 // for how long a request runs
+	answerSeconds                               float64 // the latency of a request
 }
 
 func estimateFull(f fleet, s shape) fullRank {
@@ -41,17 +43,18 @@ func estimateFull(f fleet, s shape) fullRank {
 	return r
 }
 
-// sequenceLimits returns how many sequences each resource of a rank allows. The limit of prefill is a step's budget of tokens.
+// sequenceLimits returns how many concurrent sequences each resource of a rank allows. The limit
+// for prefill comes from the token budget of a step.
 func sequenceLimits(f fleet, s shape) []float64 {
 	p := f.Profile
 	own := (s.prompt + s.picture) / s.choices
 	free := p.KVTokens - s.document*s.documents/f.engines
 	held := own + s.answer/2 + p.BlockTokens/2
 	switch c := f.Checkpoints; {
-	case c.StateSlots > 0: // the states have a pool of their own, which bounds the slots
+	case c.StateSlots > 0: // recurrent states have their own pool, which limits the slots
 	case c.Groups > 0:
 		held += c.Groups * p.BlockTokens
-		if c.Blocks > 1 { // windows
+		if c.Blocks > 1 { // sliding windows
 			held += c.Groups * min(own, c.Blocks*p.BlockTokens)
 		}
 	case f.kind == llamaCpp: // slots share no blocks
@@ -65,7 +68,8 @@ func sequenceLimits(f fleet, s shape) []float64 {
 	}
 }
 
-// estimateCPU returns roughly the seconds of CPU that a second of such requests on the full fleet takes to play.
+// estimateCPU returns roughly the CPU seconds needed to simulate one second of such requests on the
+// saturated fleet.
 func estimateCPU(f fleet, s shape) float64 {
 	const perRequest, perPromptToken, perOutputToken = 500e-6, 0.12e-6, 0.8e-6
 	request := perRequest + perPromptToken*float64(s.document+s.prompt+s.picture) + perOutputToken*float64(s.choices*s.answer)

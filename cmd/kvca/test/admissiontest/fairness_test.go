@@ -11,11 +11,13 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// From firstSituation on, a draw's last two digits are an index of situations. The digits before
-// them are a variant, which chooses the seed, the nodes and the model's attention.
+// For seeds from firstSituation on, the last two digits are an index into situations. The digits
+// before them are a variant, which selects the random stream, the number of nodes and the model's
+// attention.
 const firstSituation = 16_000_000_000
 
-// situation is traffic at nodes without --max-active. All tenants have the same class unless it hasClasses.
+// situation is a traffic pattern for nodes without --max-active. All tenants have the same priority
+// class unless hasClasses is set.
 type situation struct {
 	name    string
 	engines int
@@ -27,8 +29,8 @@ type situation struct {
 	chats                 chats
 	hasClasses, sharesKey bool
 	warm, end             float64
-	// The chats' median response takes at most mostChat times as long as with --max-active 0, unless
-	// that is 0. The batch keeps leastBatch of its throughput.
+	// The chats' median latency may be at most mostChat times what it is with --max-active 0. If
+	// mostChat is 0, it is not checked. The batch must keep leastBatch of its throughput.
 	mostChat, leastBatch float64
 }
 
@@ -67,7 +69,8 @@ func (c chats) startingAt(second float64) chats {
 	return c
 }
 
-// unharmed is the part of its throughput that traffic keeps if the queue stays off. Repeats of a run differ by 2 %.
+// unharmed is the fraction of its throughput that traffic keeps if the queue stays off. Repeats of
+// a run differ by 2 %.
 const unharmed = 0.95
 
 var situations = []situation{
@@ -128,8 +131,8 @@ func situationDraw(seed uint64) draw {
 	return w
 }
 
-// unqueued returns the runs to compare with: the last release's if -release is set, and otherwise this
-// version's with --max-active 0.
+// unqueued returns the player of the baseline runs: the last release if -release is set, and
+// otherwise this version. The baseline runs with --max-active 0.
 func unqueued(t *testing.T) player {
 	if *releaseTree == "" {
 		return player{program: thisVersion.program, file: *keptFile}
@@ -141,7 +144,7 @@ func unqueued(t *testing.T) player {
 	return release
 }
 
-// compareWithNoQueue plays one variant of a situation. chat is the ratio of the chats' response
+// compareWithNoQueue runs one variant of a situation. chat is the ratio of the chats' response
 // times, and batch is the ratio of the batch's throughputs.
 func compareWithNoQueue(t *testing.T, base player, index int, variant uint64) (chat, batch float64) {
 	d := newDraw(firstSituation + 100*variant + uint64(index))
@@ -161,7 +164,7 @@ func compareWithNoQueue(t *testing.T, base player, index int, variant uint64) (c
 	return fair.ChatMedian / unfair.ChatMedian, fair.Work / unfair.Work
 }
 
-// check judges the geometric means over some variants.
+// check checks the situation's bounds on the geometric means over count variants.
 func (s situation) check(t *testing.T, base player, first, count uint64) {
 	index := slices.IndexFunc(situations, func(other situation) bool { return other.name == s.name })
 	meanChat, meanBatch := 1.0, 1.0
@@ -183,7 +186,7 @@ func TestScriptYieldsToChatsOnThreeNodesWithoutSettings(t *testing.T) {
 	situations[0].check(t, unqueued(t), 1, 1)
 }
 
-// Four variants in a row have one node and three, each with a dense and a hybrid model.
+// Four consecutive variants cover one node and three nodes, each with a dense and a hybrid model.
 func TestStudyFairByDefault(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	base := unqueued(t)

@@ -7,16 +7,16 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// The kinds of engines. All but SGLang and llama.cpp answer as vLLM.
+// The kinds of engines. All except SGLang and llama.cpp present themselves as vLLM.
 const (
 	dense      = "dense"
-	fewSlots   = "few-slots" // which the engine does not tell
+	fewSlots   = "few-slots" // the engine does not report its number of slots
 	ranked     = "ranks"
 	linear     = "linear" // large blocks, and a state for each sequence
 	windows    = "windows"
 	sglang     = "sglang"
 	gaugesOnly = "gauges-only"
-	noMetrics  = "no-metrics" // its entry has the keys slots and cache_tokens
+	noMetrics  = "no-metrics" // its backend entry sets slots and cache_tokens
 	embedder   = "embedder"
 	llamaCpp   = "llama.cpp"
 )
@@ -24,24 +24,27 @@ const (
 // engineKinds is indexed by a seed's last digit, so ten seeds in a row have all kinds.
 var engineKinds = []string{dense, fewSlots, ranked, linear, windows, sglang, gaugesOnly, noMetrics, embedder, llamaCpp}
 
-// fleet is a number of equal engines.
+// fleet is a set of identical engines.
 type fleet struct {
 	kind    string
 	engines int
 	// withAdapter is how many of them have the adapter.
 	withAdapter int
-	// prefillEngines come on top, under that value of --split.
+	// prefillEngines is the number of additional prefill engines, and split is the value of
+	// --split.
 	prefillEngines int
 	split          string
 	// inLockstep makes the engines ranks of one model, which step together.
 	inLockstep bool
-	// attention is set by setAttention, with the size that the engine then logs for its cache. The kinds linear and windows have neither.
+	// setAttention sets attention, and loggedTokens, the cache size that such an engine logs.
+	// Neither is set for the kinds linear and windows.
 	attention    engine.Attention
 	loggedTokens int
 	engine.ServerConfig
 }
 
-// drawSpeed returns an engine of 3,000 to 100,000 prompt tokens a second. Its other costs follow the nearest profile.
+// drawSpeed returns the profile of an engine that prefills 3,000 to 100,000 tokens per second. Its
+// other costs come from the closest built-in profile.
 func drawSpeed(d dice, kind string) engine.Profile {
 	speed := oneOf(d, 5_000, 10_000, 15_000, 25_000, 50_000, 100_000)
 	if kind == llamaCpp {
@@ -108,7 +111,7 @@ func (f *fleet) specialize(d dice) {
 	}
 }
 
-// speed is a rank's prompt tokens a second, without attention.
+// speed returns a rank's prefill tokens per second, not counting the cost of attention.
 func (f fleet) speed() int { return int(time.Second / f.Profile.PerPromptToken) }
 
 func (f fleet) allRanks() float64 { return float64(f.engines * f.Ranks) }

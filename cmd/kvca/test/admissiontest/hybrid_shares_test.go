@@ -7,16 +7,19 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// The seeds from firstHybridTeams on are two teams of one class on a hybrid model, one with short prompts and one with long ones. A
-// short prompt takes several times its length of the memory there, in whole blocks, states or windows.
+// The seeds from firstHybridTeams on have two teams of one priority class on a hybrid model. One
+// team has short prompts, and the other long ones. On such a model, a short prompt takes several
+// times its length in KV cache, because of large blocks, recurrent states or sliding windows.
 const firstHybridTeams = 14_000_000_000
 
-// hybridTeamCases is how many seeds in a row have each kind of attention, on one node and on three, with the greater weight at either team.
+// hybridTeamCases is the number of consecutive seeds that cover all combinations: both kinds of
+// attention, one or three nodes, and either team with the higher weight.
 const hybridTeamCases = 8
 
-// hybridTraffic has the range of the long prompts' mean tokens, and the turns of both teams, for each run of those cases.
+// hybridTraffic has one entry for each pass through those cases: the range of the long prompts'
+// mean length in tokens, and the number of turns for both teams.
 var hybridTraffic = []struct{ least, most, turns int }{
-	{1000, 2000, 0}, // with linear attention, even these prompts are less than half of the memory that they take
+	{1000, 2000, 0}, // with linear attention, even these prompts take over twice their length in KV cache
 	{2000, 8000, 0},
 	{1000, 8000, chatTurns},
 }
@@ -24,8 +27,10 @@ var hybridTraffic = []struct{ least, most, turns int }{
 // smallHybridTeams is a cheap draw with linear attention on three nodes, in which the long prompts have the greater weight.
 const smallHybridTeams = firstHybridTeams + 2
 
-// knownShareMisses has the points by which a draw that misses the goal may be off, well beyond its repeats of 3 to 11 points. In this one,
-// a long prompt takes 17 % of the memory while it is computed. It waits inside the engine for that room, and its tenant pays meanwhile.
+// knownShareMisses has the allowed error, in percentage points, for draws that are known to miss
+// the goal. It is well above the 3 to 11 points that repeated runs show. In the draw below, a long
+// prompt takes 17 % of the KV cache during its prefill. It waits inside the engine for that memory,
+// and its tenant is charged for the wait.
 var knownShareMisses = map[uint64]float64{firstHybridTeams + 11: 20}
 
 func hybridTeams(seed uint64) draw {
@@ -34,17 +39,18 @@ func hybridTeams(seed uint64) draw {
 	traffic := hybridTraffic[(seed-firstHybridTeams)/hybridTeamCases%uint64(len(hybridTraffic))]
 	for budget := cpuSeconds; ; budget *= 1.02 {
 		w := draw{seed: seed, scenario: twoTeams, nodes: nodes, fleet: drawFleet(d, kind, drawSpeed(d, kind))}
-		w.fleet.engines = oneOf(d, 2, 3) // no request has a choice of queues on a single engine
+		w.fleet.engines = oneOf(d, 2, 3) // on a single engine, no request would have a choice of queues
 		long := shape{prompt: d.between(traffic.least, traffic.most), answer: d.between(100, 800), choices: 1}
 		short := shape{prompt: d.between(100, 500), answer: d.between(100, 800), choices: 1}
 		w.batches = []batch{drawBatchOf(d, w.fleet, "long", extract, long), drawBatchOf(d, w.fleet, "short", extract, short)}
 		w.batches[heavier].weight = oneOf(d, 2, 3, 3)
-		w.batches[1-heavier].clients *= 3 // so that an order of arrival would be far from the weights
+		w.batches[1-heavier].clients *= 3 // so that FIFO order would give shares far from the weights
 		w.batches[0].turns = traffic.turns
 		w.batches[1].turns = traffic.turns
 		w.setWindow()
 		if w.lacksOnlyMemory() && w.estimateCPU() <= budget {
-			// A new batch enters gradually, and its first answers end in waves. So the window is later and longer than in other draws.
+			// A new batch is admitted gradually, and its first responses end in waves. So the
+			// window is later and longer than in other draws.
 			length := w.end - w.warm
 			w.warm += length
 			w.end = w.warm + 2*length
@@ -53,8 +59,9 @@ func hybridTeams(seed uint64) draw {
 	}
 }
 
-// lacksOnlyMemory reports whether the teams run out of memory, and the first one leaves the engines time beside its prompts. Where
-// prompts take nearly all of that time, the weights divide the prefill in some seconds and the memory in others.
+// lacksOnlyMemory reports whether KV cache is the teams' bottleneck, and the first team's prefill
+// leaves the engines some spare time. If prefill takes nearly all the time, the weights divide
+// prefill time at some moments and KV cache at others.
 func (w draw) lacksOnlyMemory() bool {
 	const mostPromptTime = 0.7
 	full := estimateFull(w.fleet, w.batches[0].shape)
@@ -73,7 +80,8 @@ func TestStudySharesOnHybridsFollowTheWeights(t *testing.T) {
 	}
 }
 
-// expectSharesByWeight also wants the memory in use, since a gateway could meet any shares by admitting little.
+// expectSharesByWeight checks that the teams share the KV cache by their weights. It also checks
+// that enough of the cache is in use, because a gateway could meet any shares by admitting little.
 func expectSharesByWeight(t *testing.T, d draw) {
 	t.Helper()
 	const leastUsed = 0.6

@@ -6,10 +6,12 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// firstHybrid plus a seed is that seed's kind of engine and scenario, with a hybrid model and with chats whose answers fill blocks.
+// firstHybrid plus a seed gives that seed's kind of engine and scenario, but with a hybrid model
+// and with chats whose responses fill whole blocks.
 const firstHybrid = 15_000_000_000
 
-// hasHybrid reports whether a seed has such a draw. Two kinds of engines are hybrids already, and two have no such cache.
+// hasHybrid reports whether a seed has a hybrid variant. Two kinds of engines are hybrid already,
+// and two have no paged KV cache.
 func hasHybrid(seed uint64) bool {
 	kind := engineKinds[seed%uint64(len(engineKinds))]
 	return kind != linear && kind != windows && kind != embedder && kind != llamaCpp
@@ -26,7 +28,8 @@ func drawAttention(seed uint64) engine.Attention {
 	return oneOf(newDice(seed, 103), engine.LinearAttention, engine.SlidingWindow)
 }
 
-// setAttention gives the engines the cache that they have for such a model. They log the size that they had before.
+// setAttention gives the engines the KV cache layout for a model with that attention. The cache
+// size that they log stays the same.
 func (f *fleet) setAttention(a engine.Attention) {
 	if a == engine.FullAttention {
 		return

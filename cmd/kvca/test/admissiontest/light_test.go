@@ -7,16 +7,19 @@ import (
 )
 
 const (
-	// firstLight plus a seed is that seed's draw on a fleet that is only a third busy. Any wait there is needless, unless pacing
-	// asks for it. So its chats have the generous goal. Its queue has the default wait and size.
+	// firstLight plus a seed gives that seed's draw at a third of the fleet's capacity. At that
+	// load, only pacing could justify a wait, so the chats get a generous time_per_token. The queue
+	// has its default timeout and size.
 	firstLight = 8_000_000_000
-	// lightLoad is the part of the fleet's throughput that the batches ask for together.
+	// lightLoad is the fraction of the fleet's throughput that all batches together request.
 	lightLoad = 1.0 / 3
-	// lightTailSeconds is for how long after the window its requests may end. The traffic goes on meanwhile.
+	// lightTailSeconds is how long the run waits after the window for the window's requests to end.
+	// The traffic continues meanwhile.
 	lightTailSeconds = 300
 )
 
-// lightDraw has twice the window of the seed's draw, since it has fewer requests.
+// lightDraw returns the light variant of a draw. Its window is twice as long, because it has fewer
+// requests.
 func lightDraw(seed uint64) draw {
 	w := newDraw(seed - firstLight)
 	w.seed = seed
@@ -26,7 +29,7 @@ func lightDraw(seed uint64) draw {
 
 func (w draw) isLight() bool { return firstLight <= w.seed && w.seed < firstFixedFleet }
 
-// lightRate returns a batch's requests a second, by the engines that it may use.
+// lightRate returns a batch's requests per second, based on the engines that it may use.
 func (w draw) lightRate(b batch) float64 {
 	full := estimateFull(w.fleet, b.shape)
 	rate := w.fleet.allRanks() / full.requestSeconds
@@ -66,7 +69,8 @@ func (w *world) runArrivals(d dice, b batch) {
 	}
 }
 
-// measureAnswers reports whether all requests of the window have ended. An open request counts with its age, and a failed one not at all.
+// measureAnswers computes the mean latency of the window's requests, and reports whether all of
+// them have ended. An unfinished request counts with its age so far, and a failed one is ignored.
 func (w *world) measureAnswers(f *figures) (haveEnded bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -85,7 +89,7 @@ func (w *world) measureAnswers(f *figures) (haveEnded bool) {
 	return haveEnded
 }
 
-// answerSpeed is the mean answer without a queue, divided by that under auto.
+// answerSpeed returns the mean latency without a queue, divided by the mean latency with auto.
 func (r result) answerSpeed() float64 { return r.noQueue.MeanAnswer / r.auto.MeanAnswer }
 
 func (r result) waitsNeedlessly() bool { return r.isLight() && 1/r.answerSpeed() > mostLightSlowdown }

@@ -28,10 +28,11 @@ var (
 	onlyMode  = flag.String("mode", "", "play only this run of the first draw, in this process: auto, generous, default, no-queue or chats-alone")
 )
 
-// fixedSeeds are played with plain streams. Each is well within all bounds on a single draw.
+// fixedSeeds are run without silences or end user IDs. Each is well within all bounds on its own.
 var fixedSeeds = []uint64{4, 5, 7, 8, 13, 15, 29, 31, 32}
 
-// silentSeeds are played with their silences. A gateway that takes silence for prefill, or a name for a rival, is slow in the saturated ones.
+// silentSeeds are run with their silences and end user IDs. The saturated ones lose throughput if
+// the gateway mistakes a silent stream for prefill, or a user ID for a competing client.
 var silentSeeds = []uint64{30, 103, 211, firstLight + 103, firstLight + 160}
 
 // exampleSeed is a cheap draw with chats that is far from all bounds.
@@ -55,7 +56,8 @@ func expectAllOK(t *testing.T, draws []draw) {
 	}
 }
 
-// TestAutoKeepsItsBounds checks one example. With flags it measures the draws that they name, and fails only if requests fail.
+// TestAutoKeepsItsBounds checks one example. With flags, it measures the selected draws instead,
+// and fails only if requests fail.
 func TestAutoKeepsItsBounds(t *testing.T) {
 	longtest.SkipIfShort(t)
 	draws := chooseDraws(chooseSeeds(t), *plain)
@@ -106,7 +108,8 @@ func chooseSeeds(t *testing.T) (seeds []uint64) {
 	return seeds
 }
 
-// seedsFrom returns the numbers of the saturated, the light, the visited and the hybrid draws of so many seeds.
+// seedsFrom returns the seeds of all variants of count consecutive draws: saturated, light, with
+// chats that come and go, and hybrid.
 func seedsFrom(first, count uint64) (seeds []uint64) {
 	for seed := first; seed < first+count; seed++ {
 		seeds = append(seeds, seed, firstLight+seed)
@@ -133,7 +136,7 @@ func chooseDraws(seeds []uint64, isPlain bool) (draws []draw) {
 	return draws
 }
 
-// hasWords reads the pattern as -match describes it.
+// hasWords reports whether a description matches a pattern in the syntax of -match.
 func hasWords(description, pattern string) bool {
 	words := strings.Fields(description)
 	for term := range strings.SplitSeq(pattern, ",") {
@@ -144,7 +147,8 @@ func hasWords(description, pattern string) bool {
 	return true
 }
 
-// playDraws prints each draw's line as it ends. A draw that crashes fails the test, and has no result.
+// playDraws runs the draws, and prints a line for each as it ends. A draw that crashes fails the
+// test, and has no result.
 func playDraws(t *testing.T, draws []draw) (all results) {
 	var mu sync.Mutex
 	var running sync.WaitGroup

@@ -10,32 +10,39 @@ import (
 )
 
 const (
-	// graceSeconds is for how long the batch goes on after the last chat was sent. It is above what a chat may wait.
+	// graceSeconds is how long the batch continues after the last chat was sent. It is longer than
+	// a chat may wait.
 	graceSeconds = 4
-	// neverSeconds is the wait of a chat that has got no token.
+	// neverSeconds is the time that is recorded for a chat that got no token.
 	neverSeconds = 999
-	// sampleTime is no divisor of the nodes' intervals.
+	// sampleTime does not divide any of the nodes' intervals, which avoids aliasing.
 	sampleTime = 370 * time.Millisecond
 )
 
-// figures is what clients and engines have seen of one run.
+// figures has the measurements of one run, taken by clients and engines.
 type figures struct {
-	// Work is the batches' useful work in the window, where 1 is that of a full fleet by estimateFull.
+	// Work is the batches' useful work in the window. 1 is the work of a saturated fleet according
+	// to estimateFull.
 	Work float64
-	// Held is each batch's mean part of the fleet's resources in the window, 0 to 1.
+	// Held is the mean fraction of each of the fleet's resources that each batch used in the
+	// window.
 	Held [][resources]float64
-	// Chats counts the turns that were sent from draw.chatsFrom on, unless their silence hides the first token.
-	// The rest is of these, and times are in seconds.
+	// Chats counts the turns that were sent from draw.chatsFrom on, except those whose silence
+	// delays the first token. The next fields describe those turns. Times are in seconds.
 	Chats, CachedTokens                    int
 	FirstMedian, FirstP90, SecondsPerToken float64
-	// ChatMedian and ChatP90 run from the request to the last token, or to the run's end for an unfinished chat.
+	// ChatMedian and ChatP90 are latencies from the request to the last token, or to the end of the
+	// run for an unfinished chat.
 	ChatMedian, ChatP90 float64
-	// Slices has SecondsPerToken for each judged slice of a draw with visits, or 0 for one without chats.
+	// Slices has SecondsPerToken for each measured time slice of a draw whose chats come and go. It
+	// is 0 for a slice without chats.
 	Slices []float64
-	// MeanAnswer is the mean seconds of the window's Answers, from the request to the last token. Only light draws have them.
+	// Answers counts the window's responses, and MeanAnswer is their mean latency in seconds, up to
+	// the last token. Only light draws set them.
 	Answers    int
 	MeanAnswer float64
-	// These count over the whole run: sequences at the engines, and the clients' requests.
+	// These counters cover the whole run. The first two count sequences on the engines, and the
+	// others count client requests.
 	Overflowed, Preempted, Failed, Refused int
 	Failure                                string // the last one
 }
@@ -75,7 +82,8 @@ func (w *world) measureWindow(f *figures) {
 	w.addCounters(f, 1/rankSeconds)
 }
 
-// addCounters leaves out the prefill engines, since their prompts count where they are answered.
+// addCounters adds the engines' counters, times factor, to f. It skips prefill engines, because
+// their prompts are counted on the decode engines.
 func (w *world) addCounters(f *figures, factor float64) {
 	eachRankOf(w.servers[:w.fleet.engines], func(e *engine.Engine) {
 		for i, b := range w.batches {
@@ -96,8 +104,9 @@ func (w *world) addGauges(f *figures, factor float64) {
 	})
 }
 
-// usefulSeconds prices an account's tokens alike in all runs of a draw. A shared document is no work, however often it was computed,
-// and the prompt of several choices counts once.
+// usefulSeconds converts a tenant's tokens to seconds of work, at the same rates in all runs of a
+// draw. A shared document does not count, however often it was computed. The prompt of a request
+// with several choices counts once.
 func usefulSeconds(f fleet, s shape, a engine.Account) float64 {
 	full := estimateFull(f, s)
 	prompts := float64(a.PromptTokens-a.Prompts*s.document) / float64(s.choices*(s.prompt+s.picture))
@@ -159,14 +168,15 @@ func (w *world) countFailures(f *figures) {
 		if x.failure != nil {
 			f.Failed++
 			f.Failure = x.failure.Error()
-			if strings.Contains(f.Failure, "queue_") { // the codes of the queue's refusals
+			if strings.Contains(f.Failure, "queue_") { // the prefix of the queue's error codes
 				f.Refused++
 			}
 		}
 	}
 }
 
-// quantile sorts the values, and returns the one of the nearest rank, or 0 for none. q is above 0, and at most 1.
+// quantile sorts the values, and returns their nearest-rank quantile, or 0 if there are none. q
+// must be above 0 and at most 1.
 func quantile(values []float64, q float64) float64 {
 	if len(values) == 0 {
 		return 0

@@ -14,22 +14,24 @@ const firstNamedModel = 10_000_000_000
 
 var allModels = flag.Bool("all-models", false, "play all rows of TestStudyOfNamedModels, and not only those with a floor")
 
-// The clients of these batches are for one engine.
+// The numbers of clients in these batches are per engine.
 var (
 	classification = batch{kind: classify, shape: shape{prompt: 7000, answer: 3}, clients: 24}
 	extraction     = batch{kind: extract, shape: shape{prompt: 3000, answer: 300}, clients: 300}
 	reasoning      = batch{kind: reason, shape: shape{prompt: 400, answer: 1600}, clients: 300}
 )
 
-// namedModels has one chat a second beside a batch, on the timing of real models.
+// namedModels lists setups with the timing of real models. Each has a batch and one chat per
+// second.
 var namedModels = []struct {
 	name           string
 	profile        engine.Profile
 	batch          batch
 	engines, nodes int
-	// mostMS is how long a token may take.
+	// mostMS is the chats' maximum time per token, in milliseconds.
 	mostMS float64
-	// floor is the part of its throughput that the batch must keep. A row with 0 is only measured, under -all-models.
+	// floor is the fraction of its throughput that the batch must keep. A row with 0 is not
+	// checked, and runs only with -all-models.
 	floor float64
 }{
 	{"gpt-oss-classification", engine.ProfileGPTOSS120B, classification, 1, 1, 30, 0},

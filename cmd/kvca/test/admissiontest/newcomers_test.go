@@ -34,7 +34,7 @@ const (
 	largePromptTokens = 50_000
 )
 
-// crowdResult counts responses and 429s. mostRejections is the longest series of 429s for one request.
+// crowdResult counts responses and 429s. mostRejections is the longest run of 429s for one request.
 type crowdResult struct{ answers, largeAnswers, rejections, mostRejections int }
 
 func TestStudyRunningConversationsLetNewcomersIn(t *testing.T) {
@@ -42,7 +42,8 @@ func TestStudyRunningConversationsLetNewcomersIn(t *testing.T) {
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP) // as in runHere
 	for _, areAgents := range []bool{false, true} {
 		simtest.Test(t, func(t *testing.T) {
-			// Each request takes its share of the 429s, which are a few in a row. One that is shut out gets 17.
+			// Every request gets its share of the 429s, which is a few in a row. A starved request
+			// would get 17.
 			const mostRejections = 8
 			r := crowd{areAgents: areAgents}.play(t)
 			if r.mostRejections > mostRejections || r.largeAnswers < 2 {

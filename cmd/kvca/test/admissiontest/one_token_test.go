@@ -7,10 +7,11 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// The seeds from firstOneToken on are a lone tenant whose answers have one token, as those of a guard model do.
+// The seeds from firstOneToken on have a single tenant whose responses have one token, like a guard
+// model's.
 const firstOneToken = 12_000_000_000
 
-// oneTokenKinds has the engine of each of those seeds.
+// oneTokenKinds has the kind of engine for each of those seeds.
 var oneTokenKinds = []string{dense, gaugesOnly, sglang}
 
 func oneTokenAnswers(seed uint64) draw {
@@ -23,7 +24,8 @@ func oneTokenAnswers(seed uint64) draw {
 	}
 }
 
-// Each step ends a dozen requests, and leaves one prompt unfinished. The gauges show that one beside a queue, as if there were one slot.
+// Each step finishes a dozen requests and leaves one prompt unfinished. The engine's gauges then
+// show one running request and a queue, which must not be mistaken for an engine with one slot.
 func TestStudyAnswersOfOneTokenFillTheEngine(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	for i := range uint64(len(oneTokenKinds)) {

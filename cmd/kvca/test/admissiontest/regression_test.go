@@ -14,7 +14,8 @@ import (
 var releaseTree = flag.String("release", "", "the absolute path of a folder with the source of the last release")
 
 const (
-	// seedsPerRound have each kind of engine three times, and about 29 draws with chats beside a batch.
+	// seedsPerRound covers each kind of engine three times, and gives about 29 draws with chats and
+	// a batch.
 	seedsPerRound = 30
 	// Below these times a client notices no difference: pacing aims at 25 ms, and a first token is promised within 0.5 s.
 	quickTokenSeconds = 0.025
@@ -26,7 +27,8 @@ type comparedFigure struct {
 	name string
 	isIn func(draw) bool
 	of   func(result) float64
-	// isGain says that more is better. Otherwise less is, down to least.
+	// isGain is true if higher is better. Otherwise lower is better, and values below least count
+	// as least.
 	isGain bool
 	least  float64
 }
@@ -47,7 +49,7 @@ func hasBusyChats(d draw) bool  { return d.saturates(withChats) }
 func hasTeams(d draw) bool      { return d.saturates(twoTeams) }
 func autoWork(r result) float64 { return r.auto.Work }
 
-// addTo adds a draw's values, if it has this figure.
+// addTo adds a draw's values to figures, if this figure applies to the draw.
 func (c comparedFigure) addTo(figures *regression.Figures, both bothVersions) {
 	switch {
 	case !c.isIn(both.current.draw):
@@ -58,7 +60,8 @@ func (c comparedFigure) addTo(figures *regression.Figures, both bothVersions) {
 	}
 }
 
-// bothVersions is a draw as the last release and this version have played it. It has only the runs with auto.
+// bothVersions has the results of one draw with the last release and with this version. It has only
+// the runs with auto.
 type bothVersions struct{ release, current result }
 
 func TestRegressionOfAdmission(t *testing.T) {

@@ -12,17 +12,21 @@ import (
 	"slices"
 )
 
-// harnessFolders are taken from this version, with all below them. The release's tree has the rest.
+// harnessFolders are the directory trees that are taken from this version when the test is built
+// against the release. Everything else comes from the release.
 var harnessFolders = []string{"bench/sim/engine", "bench/sim/publish", "cmd/kvca/test/admissiontest"}
 
-// moduleRoot is this version's tree, as a test of this package sees it.
+// moduleRoot is the root of this version's source, relative to this package.
 const moduleRoot = "../../../.."
 
-// buildRelease writes its program into the folder scratch. It changes no file of the release's tree, but keeps the figures there, so
-// that a repeat plays only this version. Another program gets another file for them.
+// buildRelease builds this test against the release's gateway, and writes the binary into the
+// directory scratch. It changes no file of the release's tree, but caches the release's figures
+// there, so that a repeat only has to run this version. Each distinct binary has its own cache
+// file.
 //
-// Both versions then play the same draws on the same simulated engines, so a figure can differ only by the gateway. The release's
-// own test would have its own engines, whose caches may behave otherwise.
+// Both versions then run the same draws on the same simulated engines, so only the gateway can
+// cause a difference. The release's own test would use its own engines, whose caches may behave
+// differently.
 func buildRelease(ctx context.Context, tree, scratch string) (player, error) {
 	replaced, err := listReplacedFiles(tree)
 	if err != nil {

@@ -17,7 +17,8 @@ type result struct {
 	auto, generous run
 }
 
-// playDraw is playAuto with this version, and adds the runs without auto. The file of -baselines keeps those.
+// playDraw calls playAuto for this version, and adds the baseline runs without auto. Those are
+// cached in the file given by -baselines.
 func playDraw(ctx context.Context, d draw, modes ...string) (r result, err error) {
 	baselines := player{program: thisVersion.program, file: *keptFile}
 	r, err = thisVersion.playAuto(ctx, d, modes...)
@@ -30,7 +31,8 @@ func playDraw(ctx context.Context, d draw, modes ...string) (r result, err error
 	return r, err
 }
 
-// playAuto plays withAuto in any case, and chats also withGenerousGoal if that is among the modes.
+// playAuto runs a draw in the mode withAuto. It also runs a saturated draw with chats in the mode
+// withGenerousGoal, if modes includes that.
 func (p player) playAuto(ctx context.Context, d draw, modes ...string) (r result, err error) {
 	r.draw = d
 	r.auto, err = p.play(ctx, d, withAuto)
@@ -41,19 +43,21 @@ func (p player) playAuto(ctx context.Context, d draw, modes ...string) (r result
 	return r, err
 }
 
-// throughput is that under a generous goal, and pacedThroughput that without a setting.
+// throughput is the relative throughput when the chats have a generous time_per_token, and
+// pacedThroughput when they have none.
 func (r result) throughput() float64 { return r.partOf(r.generous) }
 
 func (r result) pacedThroughput() float64 { return r.partOf(r.auto) }
 
-// partOf is the batches' work against that without a queue. It is at most 1, so that an engine which collapses without a
-// queue makes up for no other draw.
+// partOf returns the batches' work in a run, relative to the run without a queue. It is capped at
+// 1, so that an engine that collapses without a queue can't offset a loss in another draw.
 func (r result) partOf(played run) float64 {
 	const nothing = 0.001
 	return min(max(played.Work, nothing*nothing)/max(r.noQueue.Work, nothing), 1)
 }
 
-// share returns the first team's percentage of what both hold of the scarce resource, and the percentage of its weight.
+// share returns the first team's percentage of the bottleneck resource that both teams use, and the
+// percentage that its weight entitles it to.
 func (r result) share() (got, want float64) {
 	first := r.auto.Held[0][r.scarce()]
 	second := r.auto.Held[1][r.scarce()]
@@ -68,7 +72,7 @@ func (r result) isLate() bool {
 	return r.saturates(withChats) && max(r.auto.FirstP90, r.generous.FirstP90) > r.alone.FirstP90+mostDelaySeconds
 }
 
-// tokenBound is the most seconds that the chats' median token may take.
+// tokenBound returns the limit on the chats' median time per token, in seconds.
 func (r result) tokenBound() float64 { return max(mostSlowdown*r.alone.SecondsPerToken, quickSeconds) }
 
 func (r result) crawls() bool {
@@ -85,7 +89,8 @@ func (r result) isUnfair() bool {
 	return r.saturates(twoTeams) && !(r.shareDistance() <= mostSharePoints)
 }
 
-// isOverfilled excuses a batch without max_tokens. Chats have it on every engine that can overflow.
+// isOverfilled reports whether requests overflowed an engine's context. That is accepted if a batch
+// has no max_tokens. Chats set max_tokens on every engine that can overflow.
 func (r result) isOverfilled() bool {
 	return r.auto.Overflowed+r.generous.Overflowed > 0 && !slices.ContainsFunc(r.batches, func(b batch) bool { return b.limit == noLimit })
 }

@@ -25,22 +25,25 @@ const (
 	withAuto   = "auto"
 	// byDefault does not set --max-active.
 	byDefault = "default"
-	// withGenerousGoal is auto for chats whose time_per_token holds no batch back.
+	// withGenerousGoal is auto with a time_per_token for the chats that is too long to slow down
+	// any batch.
 	withGenerousGoal = "generous"
 )
 
 const (
 	// figuresPrefix begins the last line of a run's output.
 	figuresPrefix = "figures: "
-	// childTest selects the test that plays one run.
+	// childTest selects the test that does one run.
 	childTest = "^TestAutoKeepsItsBounds$"
 	// runTimeout is in real time. It ends a run whose virtual time stands still.
 	runTimeout = 5 * time.Minute
 )
 
-// runHere plays one run, prints its figures, and ends the process. That saves the time of draining the backlog.
+// runHere does one run, prints its figures, and exits the process. Exiting saves the time of
+// draining the backlog.
 func runHere(t *testing.T, d draw, mode string) {
-	// The first call starts goroutines that never end, which must not belong to a bubble.
+	// The first call to signal.Notify starts goroutines that never end. They must not belong to a
+	// synctest bubble.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
 	random.Replace(simtest.MomentSource(d.seed))
 	simtest.Test(t, func(*testing.T) {
@@ -53,24 +56,24 @@ func runHere(t *testing.T, d draw, mode string) {
 	})
 }
 
-// run is what a process of its own has played.
+// run is the result of one child process.
 type run struct {
 	figures
-	output string // before the figures
+	output string // what it printed before the figures
 	cpu    time.Duration
 }
 
-// player plays runs with a test binary of this package.
+// player runs draws with a test binary of this package.
 type player struct {
 	program string
-	// file keeps the figures for later, unless it is "". A line has a run's description, a tab, and JSON. Lines are only
-	// appended, so several processes may share the file.
+	// file caches the figures, unless it is "". A line has a run's description, a tab, and JSON.
+	// Lines are only appended, so several processes may share the file.
 	file string
 }
 
 var thisVersion = player{program: os.Args[0]}
 
-// play returns a run's figures from the file, or plays the run and adds them.
+// play returns a run's figures from the cache file, or does the run and caches its figures.
 func (p player) play(ctx context.Context, d draw, mode string) (r run, err error) {
 	if p.file == "" {
 		return p.runChild(ctx, d, mode)

@@ -9,30 +9,32 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// The reasons for which a stream's events say little of its engine's work.
+// The reasons why a stream may stay silent while its engine is working.
 const (
-	toolCalls       = "tool-calls" // which a parser buffers until they are whole
+	toolCalls       = "tool-calls" // a parser buffers them until they are complete
 	hiddenReasoning = "hidden-reasoning"
 	largeEvents     = "large-events" // as under vLLM's --stream-interval
-	deferred        = "deferred"     // by the engine, for an adapter or a grammar
+	deferred        = "deferred"     // the engine defers the request, to load an adapter or compile a grammar
 )
 
-// silence is how a part of a tenant's requests fall silent. The zero value has plain streams.
+// silence describes why a percentage of a tenant's streams send nothing for a while. The zero value
+// means ordinary streams.
 type silence struct {
 	reason  string
 	percent int
-	// holdsRole says that not even the role marks the end of the prefill, as on Ollama.
+	// holdsRole is true if even the first event, with the role, is delayed, as on Ollama. Nothing
+	// then marks the end of the prefill.
 	holdsRole bool
 }
 
-// drawSilences gives most tenants a silence, and half of them named end users.
+// drawSilences gives most tenants a silence, and half of them end user IDs.
 func (w *draw) drawSilences(d dice) {
 	holdsRole := oneOf(d, true, false)
 	for i := range w.batches {
 		b := &w.batches[i]
 		b.users = oneOf(d, 0, 0, 1, 16)
 		reason := oneOf(d, "", "", deferred)
-		if b.streams { // their events are large in any case
+		if b.streams { // a batch's events are always large, so largeEvents is not an option
 			reason = oneOf(d, "", toolCalls, hiddenReasoning, deferred)
 		}
 		b.silence = newSilence(w.fleet, reason, oneOf(d, 30, 100), holdsRole)
@@ -57,7 +59,7 @@ func (w *draw) holdsRoles() bool {
 	return w.chats.silence.holdsRole || slices.ContainsFunc(w.batches, func(b batch) bool { return b.silence.holdsRole })
 }
 
-// newSilence drops a reason that the fleet can't have.
+// newSilence returns a silence, or the zero value if the fleet's engines can't have that reason.
 func newSilence(f fleet, reason string, percent int, holdsRole bool) silence {
 	switch {
 	case reason == "" || f.kind == embedder || reason == deferred && f.kind == llamaCpp:
@@ -70,7 +72,8 @@ func newSilence(f fleet, reason string, percent int, holdsRole bool) silence {
 	return silence{reason, percent, holdsRole}
 }
 
-// drawHeaders returns what tells the engine of one request's silence. beginsLate says that the first token is late for that reason.
+// drawHeaders returns the headers that make the simulated engine apply the silence to one request.
+// beginsLate is true if the silence delays the first token.
 func (s silence) drawHeaders(d dice, answerTokens int) (h http.Header, beginsLate bool) {
 	h = http.Header{}
 	if s.reason == "" || d.IntN(100) >= s.percent {
@@ -96,7 +99,7 @@ func (s silence) drawHeaders(d dice, answerTokens int) (h http.Header, beginsLat
 	return h, true
 }
 
-// describeHabits has the words for a tenant's silence and its number of named users.
+// describeHabits describes a tenant's silence and its number of end users.
 func describeHabits(s silence, users int) (text string) {
 	if s.reason != "" {
 		text = fmt.Sprintf(" %s %d%%", s.reason, s.percent)

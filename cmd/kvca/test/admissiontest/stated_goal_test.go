@@ -27,7 +27,8 @@ func statedGoal(seed uint64) draw {
 	}
 }
 
-// Nearly every event of these chats spans a prompt of the batch, so no event shows a step alone.
+// Nearly every event of these chats spans a prefill of the batch, so no event shows the gateway the
+// time of a decode step alone.
 func TestStudyBatchGetsAllThatAStatedGoalLeaves(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	seeds := max(*seedCount, 6)

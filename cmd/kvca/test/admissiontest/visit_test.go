@@ -10,26 +10,30 @@ import (
 )
 
 const (
-	// firstVisit plus a seed is a draw whose chats visit a running batch of long prompts twice: they come, go and return.
+	// firstVisit plus a seed gives a draw in which chats join a running batch of long prompts,
+	// stop, and return. Each of the two periods with chats is called a visit.
 	firstVisit = 13_000_000_000
 	// visitSeconds is how long each visit lasts.
 	visitSeconds = 30
-	// A visit is judged in slices of sliceSeconds. The first one does not count, since it has the prompts that were already running.
+	// A visit is evaluated in slices of sliceSeconds. The first slice is ignored, because it
+	// includes the batch's prompts that were already running.
 	sliceSeconds = 5
-	// leastVisitRate is in chats a second, so that a slice has several.
+	// leastVisitRate is the minimum number of chats per second, so that each slice has several.
 	leastVisitRate = 1.5
 )
 
 // fixedVisits are cheap draws, on one node and on three.
 var fixedVisits = []uint64{firstVisit + 30, firstVisit + 24}
 
-// hasVisit reports whether a seed has such a draw. An embedder has no tokens, and the four slots of llama.cpp carry too few chats.
+// hasVisit reports whether a seed has a variant with visits. An embedding engine generates no
+// tokens, and the four slots of llama.cpp allow too few chats.
 func hasVisit(seed uint64) bool {
 	kind := engineKinds[seed%uint64(len(engineKinds))]
 	return kind != embedder && kind != llamaCpp
 }
 
-// visitDraw has the kind of engine of the seed's draw. The chats stay away for a shorter or a longer time than pacing lasts without them.
+// visitDraw returns a draw with visits, on the seed's kind of engine. The gap between the visits
+// may be shorter or longer than the time for which pacing continues without chats.
 func visitDraw(seed uint64) draw {
 	d := newDice(seed, 0)
 	if !hasVisit(seed) {
@@ -83,7 +87,8 @@ func (r result) slowestSlice() float64 { return slices.Max(r.auto.Slices) }
 
 func (r result) overshoots() bool { return r.isVisit() && r.slowestSlice() > r.tokenBound() }
 
-// visitThroughput is the batch's part of a full fleet by estimateFull.
+// visitThroughput returns the batch's work as a fraction of a saturated fleet's, according to
+// estimateFull.
 func (r result) visitThroughput() float64 { return r.auto.Work }
 
 func (r result) describeVisit() string {

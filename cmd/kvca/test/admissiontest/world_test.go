@@ -22,7 +22,7 @@ import (
 const (
 	model   = "m"
 	adapter = "m-adapter"
-	// settleTime lets the nodes find each other and read the engines.
+	// settleTime lets the nodes find each other and probe the engines.
 	settleTime = 6 * time.Second
 )
 
@@ -47,7 +47,7 @@ func newWorld(d draw, mode string) *world {
 	w.network.SetStreams(250*time.Microsecond, 60*time.Microsecond)
 	w.client = &http.Client{Transport: nodetest.NewTransport(w.network.Host("client"))}
 	if d.fleet.inLockstep {
-		w.fleet.Lockstep = &engine.Lockstep{Shared: 0.72} // as engine.ProfileDeepSeekV3Rank asks
+		w.fleet.Lockstep = &engine.Lockstep{Shared: 0.72} // as engine.ProfileDeepSeekV3Rank requires
 	}
 	var backends []object
 	fabric := engine.NewFabric(engine.FabricConfig{})
@@ -64,7 +64,7 @@ func (w *world) now() float64 { return time.Since(w.start).Seconds() }
 
 func (w *world) sleepUntil(second float64) { time.Sleep(time.Until(w.start.Add(seconds(second)))) }
 
-// startEngine returns the engine's entry in the nodes' settings.
+// startEngine starts an engine, and returns its backend entry for the nodes' settings.
 func (w *world) startEngine(number int, fabric *engine.Fabric) object {
 	id, cfg := fmt.Sprint("gpu-", number), w.fleet.ServerConfig
 	switch {
@@ -92,7 +92,7 @@ func (w *world) startEngine(number int, fabric *engine.Fabric) object {
 	return entry
 }
 
-// asKindOfFleet hides what the fleet's kind of engine does not tell.
+// asKindOfFleet hides the metrics and endpoints that the fleet's kind of engine does not have.
 func (w *world) asKindOfFleet(server *engine.Server) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/", server)
@@ -121,8 +121,10 @@ func withoutCounters(metrics http.Handler) http.HandlerFunc {
 	}
 }
 
-// withOtherFrontend lists the models as a frontend does whose role says nothing of the prefill. vLLM's usual one sends the role with the
-// first token, even a hidden one. Without metrics the gateway has only that sign, so an engine that holds its role must not claim that name.
+// withOtherFrontend makes /v1/models identify a frontend whose role event says nothing about the
+// prefill. vLLM's usual frontend sends the role with the first token, even a hidden one. Without
+// metrics, that is the gateway's only sign that prefill has ended, so an engine that delays the
+// role must not identify itself as the usual frontend.
 func withOtherFrontend(models http.Handler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		list := httptest.NewRecorder()
@@ -164,7 +166,7 @@ func (w *world) startNodes(backends []object) {
 	}
 }
 
-// tenants returns their names, those of the batches first.
+// tenants returns the tenants' names, with the batches first.
 func (w *world) tenants() (names []string) {
 	for _, b := range w.batches {
 		names = append(names, b.tenant)

@@ -22,7 +22,7 @@ import (
 	"kvca/internal/memfiles"
 )
 
-// The ports of a node, each ready to follow an IP address.
+// The ports of a node, in a form that can be appended to an IP address.
 const (
 	ClientPort = ":8080"
 	AdminPort  = ":8081"
@@ -37,7 +37,7 @@ type Config map[string]any
 func NewConfig(host *simtest.Host, join ...*simtest.Host) Config {
 	ip := host.IP().String()
 	c := Config{"node_name": host.Name(), "listen": ip + ClientPort, "admin": ip + AdminPort, "gossip": config.Off}
-	c["admin_open"] = true // tests ask from hosts of their own
+	c["admin_open"] = true // tests call the admin API from other hosts
 	if len(join) == 0 {
 		return c
 	}
@@ -52,7 +52,7 @@ func NewConfig(host *simtest.Host, join ...*simtest.Host) Config {
 	return c
 }
 
-// YAML returns the file's text. Further lines may follow it.
+// YAML returns the file's text. The caller may append more lines.
 func (c Config) YAML() (text string) {
 	for key, value := range c {
 		text += key + ": " + encode(value) + "\n"
@@ -60,7 +60,8 @@ func (c Config) YAML() (text string) {
 	return text
 }
 
-// encode returns JSON, which is YAML too. It panics for a value that has none, which is a mistake in the test.
+// encode returns a value as JSON, which is valid YAML. It panics if the value can't be encoded,
+// which is a bug in the test.
 func encode(value any) string {
 	encoded, err := json.Marshal(value)
 	if err != nil {
@@ -69,9 +70,9 @@ func encode(value any) string {
 	return string(encoded)
 }
 
-// Open makes the node that a file in memory describes, with newOn, which is node.NewOn. A nil log
-// discards all lines. edit may be nil; it changes what no file can. The errors come from the
-// settings and from newOn.
+// Open creates a node from an in-memory configuration file. Pass node.NewOn as newOn. A nil log
+// discards all lines. edit may be nil; it can change settings that a file can't express. Open
+// returns the errors from loading the settings and from newOn.
 func Open[Network, Node any](newOn func(Network, *config.Settings, *slog.Logger) (Node, error), host *simtest.Host, file string, log *slog.Logger, edit func(*config.Settings)) (n Node, err error) {
 	settings, err := config.Load(config.Sources{File: file})
 	if err != nil {
@@ -87,10 +88,12 @@ func Open[Network, Node any](newOn func(Network, *config.Settings, *slog.Logger)
 	return newOn(any(simtest.NodeNetwork{Host: host}).(Network), settings, log)
 }
 
-// Path returns where WriteFile puts a file. A node takes the path of a key for the key itself unless its first directory exists on disk.
+// Path returns the path at which WriteFile stores a file. The path starts in a real directory,
+// because a node treats a key's path as the key itself unless its first directory exists on disk.
 func Path(name string) string { return filepath.Join(os.TempDir(), "kvca-in-memory", name) }
 
-// WriteFile makes or replaces a file in this process's memory, and returns its path. Content other than a string is written as JSON.
+// WriteFile creates or replaces a file in this process's memory, and returns its path. Content
+// other than a string is written as JSON.
 func WriteFile(name string, content any) (path string) {
 	text, isText := content.(string)
 	if !isText {
@@ -103,12 +106,13 @@ func WriteFile(name string, content any) (path string) {
 // Key returns a tenant's API key.
 func Key(tenant string) string { return "key-of-" + tenant + "-0123456789abcdef0123456789abcdef" }
 
-// KeyHash returns Key as a keys file has it.
+// KeyHash returns the hash of a tenant's Key, in the format of a keys file.
 func KeyHash(tenant string) string {
 	return fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(Key(tenant))))
 }
 
-// NewTransport returns a transport that calls from a host, and keeps a connection for each client of a large test.
+// NewTransport returns a transport that dials from a host, and keeps enough idle connections for
+// all clients of a large test.
 func NewTransport(host *simtest.Host) *http.Transport {
 	const maxIdleConnections = 16384
 	return &http.Transport{DialContext: simtest.NodeNetwork{Host: host}.Dial, MaxIdleConnsPerHost: maxIdleConnections, DisableCompression: true}
@@ -132,7 +136,8 @@ type Engine struct {
 	URL  string
 }
 
-// StartEngine runs an engine until Close, also on a host that was killed. It fails if a port is taken.
+// StartEngine runs an engine until Close. It restarts the host if that was killed, and fails if a
+// port is in use.
 func StartEngine(host *simtest.Host, c EngineConfig) (*Engine, error) {
 	c.ListenEvents = func(_ context.Context, _, address string) (net.Listener, error) {
 		return simtest.NodeNetwork{Host: host}.Listen(address)

@@ -1,10 +1,10 @@
-// Package regression judges whether this version is worse than the last release. It is for tests
+// Package regression decides whether this version is worse than the last release. It is for tests
 // only.
 //
-// Both versions run the same seeds, so what a seed does to both alike does not count. Say a batch's
-// throughput is 0.93 times the release's, as the geometric mean of 18 seeds, with a standard error
-// of 0.01. That is a regression: the loss is over 5 %, and over three standard errors. With a
-// standard error of 0.03 it could be chance, so Judge runs more seeds.
+// Both versions run the same seeds and are compared in pairs, so the variation between seeds
+// cancels out. Say a batch's throughput is 0.93 times the release's, as the geometric mean of 18
+// seeds, with a standard error of 0.01. That is a regression: the loss is over 5 %, and over three
+// standard errors. With a standard error of 0.03 it could be chance, so Judge runs more seeds.
 //
 // make regressions runs the tests that use this package.
 package regression
@@ -19,23 +19,23 @@ import (
 )
 
 const (
-	// leastLoss is the share by which a figure must be worse.
+	// leastLoss is the relative loss above which a figure can count as a regression.
 	leastLoss = 0.05
-	// leastErrors is by how many standard errors it must be worse.
+	// leastErrors is the number of standard errors that the loss must also exceed.
 	leastErrors = 3
-	// leastSeeds are needed to fail before the last round. The standard error of fewer seeds is
-	// itself uncertain.
+	// leastSeeds is the number of seeds needed to fail before the last round. With fewer seeds, the
+	// standard error is itself uncertain.
 	leastSeeds = 16
 	// maxRounds bounds the rounds of seeds that Judge runs.
 	maxRounds = 4
 )
 
-// knownLosses has the figures that this version gives up on purpose, by their names. The value is
-// the share by which the figure may be worse than in the last release. Give each entry its reason,
-// and empty the list with each release.
+// knownLosses has the figures that this version makes worse on purpose, by name. The value is the
+// share by which the figure may be worse than in the last release. Give each entry its reason, and
+// empty the list with each release.
 var knownLosses = map[string]float64{}
 
-// Figures collects what both versions have shown. The zero value is empty. It is not safe for
+// Figures collects the measurements of both versions. The zero value is empty. It is not safe for
 // concurrent use.
 type Figures struct{ all []*figure }
 
@@ -46,8 +46,8 @@ func (fs *Figures) AddCost(name string, release, current float64) { fs.add(name,
 // AddGain is AddCost for a figure that should be high, such as a throughput.
 func (fs *Figures) AddGain(name string, release, current float64) { fs.add(name, -1, current/release) }
 
-// NeedsSeeds reports whether the figure of that name has no seed yet, or is unclear. A round may
-// leave out the runs that no such figure needs.
+// NeedsSeeds reports whether the named figure has no seed yet, or is still inconclusive. A round
+// may skip the runs that no such figure needs.
 func (fs *Figures) NeedsSeeds(name string) bool {
 	i := fs.index(name)
 	return i < 0 || fs.all[i].needsSeeds()
@@ -57,7 +57,7 @@ func (fs *Figures) index(name string) int {
 	return slices.IndexFunc(fs.all, func(f *figure) bool { return f.name == name })
 }
 
-// isSettled reports whether all figures are clear, or one has clearly regressed.
+// isSettled reports whether all figures are conclusive, or one has clearly regressed.
 func (fs *Figures) isSettled() bool {
 	return !slices.ContainsFunc(fs.all, (*figure).needsSeeds) || slices.ContainsFunc(fs.all, (*figure).hasClearlyRegressed)
 }
@@ -71,9 +71,9 @@ func (fs *Figures) add(name string, worse, ratio float64) {
 	fs.all[i].logs = append(fs.all[i].logs, math.Log(ratio))
 }
 
-// Judge calls playRound with the numbers 0 to 3, until each figure is clear or one has regressed.
-// Each round must add the figures of further seeds. It prints a table, and fails the test for each
-// regression, or if there is no figure.
+// Judge calls playRound with the numbers 0 to 3, until each figure is conclusive or one has
+// regressed. Each round must add the figures of further seeds. It prints a table, and fails the
+// test for each regression, or if there is no figure.
 func Judge(t testing.TB, playRound func(round uint64, figures *Figures)) {
 	t.Helper()
 	var fs Figures
@@ -100,7 +100,7 @@ func Judge(t testing.TB, playRound func(round uint64, figures *Figures)) {
 type figure struct {
 	name  string
 	worse float64   // +1 if a higher value is worse, and else -1
-	logs  []float64 // of each seed's value divided by the release's
+	logs  []float64 // the log of each seed's ratio to the release's value
 }
 
 // ratio returns the geometric mean of the seeds' ratios, and its standard error. That error is NaN
@@ -118,7 +118,8 @@ func (f *figure) ratio() (mean, standardError float64) {
 	return mean, mean * math.Sqrt(squares/(n*(n-1)))
 }
 
-// loss is the share by which the mean is worse. It is negative for a gain.
+// loss returns the fraction by which the mean is worse than the release's. It is negative for a
+// gain.
 func (f *figure) loss() float64 {
 	mean, _ := f.ratio()
 	return f.worse * (mean - 1)

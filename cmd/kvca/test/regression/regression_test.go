@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// recorder keeps what Judge says.
+// recorder captures the errors and the log of Judge.
 type recorder struct {
 	testing.TB
 	errors, log string
@@ -20,7 +20,7 @@ func (r *recorder) Errorf(format string, args ...any) { r.errors += fmt.Sprintf(
 func (r *recorder) Logf(format string, args ...any)   { r.log += fmt.Sprintf(format, args...) }
 func (r *recorder) Failed() bool                      { return r.errors != "" }
 
-// judgeCosts adds the ratios in each round.
+// judgeCosts runs Judge on a cost that has the given ratios to the release in each round.
 func judgeCosts(t *testing.T, ratios ...float64) (r *recorder, rounds uint64) {
 	r = &recorder{TB: t}
 	Judge(r, func(round uint64, fs *Figures) {
@@ -75,7 +75,7 @@ func TestKnownLossHasItsOwnFloor(t *testing.T) {
 	}
 }
 
-func TestOnlyUnclearFiguresNeedSeedsUntilOneHasRegressed(t *testing.T) {
+func TestOnlyInconclusiveFiguresNeedSeedsUntilOneHasRegressed(t *testing.T) {
 	var asked []bool
 	Judge(&recorder{TB: t}, func(_ uint64, fs *Figures) {
 		asked = append(asked, fs.NeedsSeeds("equal"), fs.NeedsSeeds("noisy"))
@@ -91,13 +91,13 @@ func TestOnlyUnclearFiguresNeedSeedsUntilOneHasRegressed(t *testing.T) {
 	}
 }
 
-func TestNoFigureFails(t *testing.T) {
+func TestJudgeFailsWithoutFigures(t *testing.T) {
 	if r, _ := judgeCosts(t); !r.Failed() {
 		t.Error("a comparison of nothing has passed")
 	}
 }
 
-// The seeds' noise of 20 % is typical of a first token near a fleet's capacity.
+// Noise of 20 % between seeds is typical of the time to first token near a fleet's capacity.
 func TestNoiseSeldomFailsAndARealLossDoes(t *testing.T) {
 	const trials = 2000
 	chance := rand.New(rand.NewPCG(1, 2))

@@ -12,7 +12,7 @@ import (
 // fileOpening matches a comment outside any declaration whose subject is its own file.
 var fileOpening = regexp.MustCompile(`(?m)^// This file\b.*`)
 
-func TestNoFileExplainsItself(t *testing.T) {
+func TestNoCommentStartsWithThisFile(t *testing.T) {
 	tree := os.DirFS(repository)
 	err := fs.WalkDir(tree, ".", func(name string, entry fs.DirEntry, err error) error {
 		if err != nil {

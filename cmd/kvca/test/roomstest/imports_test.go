@@ -16,9 +16,9 @@ import (
 
 const repository = "../../../.."
 
-// A room is a folder with all below it, apart from other rooms. Its packages may import each other,
-// and the packages of the listed rooms. Tests may look further: a test of the proxy may run a
-// simulated engine.
+// rooms maps each room to the rooms that it may import. A room is an architectural layer: a
+// directory with everything below it, except other rooms. The packages of a room may also import
+// each other. Test files are exempt, so a test of the proxy may run a simulated engine.
 var rooms = map[string][]string{
 	"internal":      {},
 	"state":         {"internal"},
@@ -45,7 +45,8 @@ var (
 
 func with(list []string, more ...string) []string { return slices.Concat(list, more) }
 
-// sharedWith has the packages that a further room may import, against the direction of the rooms.
+// sharedWith lists the exceptions: packages that the given rooms may import although rooms forbids
+// it.
 var sharedWith = map[string][]string{
 	"proxy/tenant":          {"proxy/request", "proxy/status"},
 	"proxy/listen":          {"proxy/request"},
@@ -68,7 +69,8 @@ func below(folder string, names ...string) []string {
 	return names
 }
 
-// clusterCore is all that a service of the cluster may import of that room. So the core knows no service, and no service another.
+// clusterCore lists the packages under cluster that a cluster service may import. So the core
+// imports no service, and no service imports another.
 var clusterCore = below("cluster", ".", "link", "member", "wire", "agent", "tablesync")
 
 // pureMayNotImport has the standard packages that wait, read a clock or do I/O.
@@ -164,7 +166,7 @@ func listPackages(t *testing.T) map[string]*build.Package {
 	return packages
 }
 
-func TestThePictureShowsEachRoom(t *testing.T) {
+func TestArchitectureDiagramShowsEveryLayer(t *testing.T) {
 	page, err := os.ReadFile(repository + "/docs/dev/architecture.md")
 	if err != nil {
 		t.Fatal(err)

@@ -16,13 +16,14 @@ import (
 
 const (
 	traces = "../../../../bench/sim/trace/testdata/"
-	// partRequests is the size of a part.
+	// partRequests is the number of requests that a seed takes from a recorded trace.
 	partRequests = 1500
 	// longestTurn is in tokens. Release 0.10.0 leaves out longer turns, so their sessions would not be the same traffic.
 	longestTurn = 131_072
 )
 
-// writeConversations writes requests of the chat service that follow each other, and returns the file's path.
+// writeConversations writes a random range of consecutive requests from the chat trace, and returns
+// the file's path.
 func writeConversations(t *testing.T, seed uint64) string {
 	lines, err := conversationLines()
 	if err != nil {

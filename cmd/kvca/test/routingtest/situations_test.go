@@ -23,7 +23,7 @@ var (
 )
 
 const (
-	// seedsPerRound is how many seeds a situation plays, unless a figure needs more.
+	// seedsPerRound is the number of seeds that a situation runs, unless a figure needs more.
 	seedsPerRound = 4
 	// runTimeout is in real time.
 	runTimeout = 10 * time.Minute
@@ -32,9 +32,9 @@ const (
 // situation is traffic on a fleet.
 type situation struct {
 	name string
-	// writeTrace returns the file to play with a seed. It is nil if the flags name a workload.
+	// writeTrace returns the file to replay for a seed. It is nil if the flags specify a workload.
 	writeTrace func(t *testing.T, seed uint64) string
-	// flags are those of kvca simulate, which the last release must know.
+	// flags are passed to kvca simulate. The last release must support them too.
 	flags string
 }
 
@@ -68,14 +68,15 @@ var situations = []situation{
 
 func (s situation) isHybrid() bool { return strings.Contains(s.flags, "--attention") }
 
-// mostMeanLoss is the goal for the mean answer with full attention, over all situations.
+// mostMeanLoss is the goal for the ratio of the mean latency to the release's, averaged over all
+// situations with full attention.
 const mostMeanLoss = 1.01
 
 func TestRegressionOfRouting(t *testing.T) {
 	if *releaseProgram == "" {
 		t.Skip("it needs the last release: make regressions runs it")
 	}
-	answers := make([][]float64, len(situations)) // each seed's mean answer, over the release's
+	answers := make([][]float64, len(situations)) // each seed's mean latency, divided by the release's
 	t.Cleanup(func() { logMeanOfFullAttention(t, answers) })
 	for n, s := range situations {
 		t.Run(s.name, func(t *testing.T) {
@@ -89,7 +90,8 @@ func TestRegressionOfRouting(t *testing.T) {
 	}
 }
 
-// logMeanOfFullAttention shows a small loss that all situations share, which none of them would fail for.
+// logMeanOfFullAttention logs the mean over the situations. It reveals a small loss in all of them
+// that would fail no single one.
 func logMeanOfFullAttention(t *testing.T, answers [][]float64) {
 	var means []float64
 	for n, ratios := range answers {
@@ -113,7 +115,7 @@ func geometricMean(ratios []float64) float64 {
 	return math.Exp(logs / float64(len(ratios)))
 }
 
-// compare plays one seed with both programs, and returns the ratio of their mean answers.
+// compare runs one seed with both binaries, and returns the ratio of their mean latencies.
 func (s situation) compare(t *testing.T, seed uint64, figures *regression.Figures) float64 {
 	args := strings.Fields(fmt.Sprintf("simulate --json --seed %d %s", seed, s.flags))
 	if s.writeTrace != nil {

@@ -16,18 +16,20 @@ import (
 	"kvca/cmd/kvca/test/nodetest"
 )
 
-// retryAfter is for how long a worker pauses after a failure.
+// retryAfter is how long a worker pauses after a failure.
 const retryAfter = 2 * time.Second
 
-// load is one kind of client. Its counts are for each engine, and its lengths in tokens.
+// load is one kind of client. Its counts are per engine, and its lengths are in tokens.
 type load struct {
 	Name string
-	// Class is the class of its tenant, or 0 for none. Tenant has further keys of that.
+	// Class is the priority class of the load's tenant, or 0 for no tenant. Tenant has more fields
+	// for the tenant's entry in the keys file.
 	Class  int
 	Tenant map[string]any
-	// Each of the Workers begins a conversation when its last has ended. Beside them, Rate conversations begin each second.
+	// Each of the Workers begins a new conversation when its previous one ends. In addition, Rate
+	// conversations begin each second.
 	Workers, Rate float64
-	// A conversation begins with one of so many SystemPrompts, of SystemTokens each.
+	// SystemPrompts is the number of distinct system prompts, and SystemTokens their length.
 	SystemPrompts, SystemTokens int
 	Turns, First, Later, Answer span
 	// Pause is the mean time between two turns.
@@ -36,15 +38,15 @@ type load struct {
 	EventTokens int
 }
 
-// span is the least and the most of something.
+// span is an inclusive range.
 type span [2]int
 
 func (s span) draw(d *rand.Rand) int { return s[0] + d.IntN(s[1]-s[0]+1) }
 
-// exchange is one request, in the time of its world. world.mu guards it.
+// exchange records one request, with times since the clients started. world.mu guards it.
 type exchange struct {
 	load string
-	// first and ended are 0 until that has happened.
+	// first is 0 until the first token arrives, and ended is 0 until the request ends.
 	sent, first, ended time.Duration
 	tokens             int
 	hasFailed          bool
@@ -63,7 +65,8 @@ func (w *world) startClients(l load, stream uint64) {
 	}
 }
 
-// work begins in the middle of a conversation. Otherwise all workers would be at the same turn, and the load would come in waves.
+// work runs one worker, which starts in the middle of a conversation. Otherwise all workers would
+// be at the same turn, and the load would come in waves.
 func (w *world) work(l load, d *rand.Rand) {
 	time.Sleep(time.Duration(d.Float64() * float64(w.Ramp)))
 	for skipped := d.Float64(); ; skipped = 0 {
@@ -71,7 +74,8 @@ func (w *world) work(l load, d *rand.Rand) {
 	}
 }
 
-// converse leaves out a part of the turns at the start, from 0 up to 1. The prompts have them all the same.
+// converse runs one conversation. It does not send the first turns, whose fraction is skipped, but
+// the later prompts still include them.
 func (w *world) converse(l load, d *rand.Rand, skipped float64) {
 	messages, session := "", ""
 	if l.SystemPrompts > 0 {
@@ -97,7 +101,7 @@ func (w *world) converse(l load, d *rand.Rand, skipped float64) {
 	}
 }
 
-// message has a text of so many tokens, which is the same for the same seed.
+// message returns a message with the given number of tokens. The same seed gives the same text.
 func message(role string, seed uint64, tokens int) string {
 	var key [32]byte
 	binary.LittleEndian.PutUint64(key[:], seed)
@@ -106,8 +110,8 @@ func message(role string, seed uint64, tokens int) string {
 	return `{"role":"` + role + `","content":"` + hex.EncodeToString(raw) + `"}`
 }
 
-// newRequest goes to the live node that a random number stands for. It takes one such number however many nodes there are, so that
-// all runs of a seed have the same conversations.
+// newRequest returns a request to a live node, chosen by random. It consumes one random number
+// regardless of the number of nodes, so that all runs of a seed have the same conversations.
 func (w *world) newRequest(l load, random uint64, body, session string) *http.Request {
 	d := rand.New(rand.NewPCG(random, 0))
 	g := w.gateways[d.IntN(w.Nodes)]
@@ -126,7 +130,8 @@ func (w *world) newRequest(l load, random uint64, body, session string) *http.Re
 	return r
 }
 
-// exchange sends a request for so many tokens, and reports whether its answer was whole.
+// exchange sends a request for the given number of tokens, and reports whether the response was
+// complete.
 func (w *world) exchange(l load, r *http.Request, tokens int) (isWhole bool) {
 	x := &exchange{load: l.Name, sent: w.now(), tokens: tokens}
 	w.locked(func() { w.exchanges = append(w.exchanges, x) })

@@ -15,35 +15,41 @@ import (
 	"kvca/cmd/kvca/test/nodetest"
 )
 
-// figures are what one phase of a run has shown.
+// figures has the measurements of one phase of a run.
 type figures struct {
 	Phase string
-	// These are of the engines. Output is the tokens a second of each, and Scrapes and Probes are likewise. Cached is a share.
+	// Output (in tokens), Scrapes and Probes are rates per engine and second. Cached is the share
+	// of the prompt tokens that were cached.
 	Output, Cached, Scrapes, Probes float64
-	// Loads are of the clients, by name.
+	// Loads has the clients' figures, by the name of the load.
 	Loads map[string]loadFigures
-	// Waiters is the number in all queues, at the start or at the end, whichever is less.
+	// Waiters is the number of queued requests on all nodes at the phase's start or end, whichever
+	// is less.
 	Waiters float64
-	// Ownerless is the share of the bookings that were made without the backend's owner.
+	// Ownerless is the share of the reservations that were made without a reply from the backend's
+	// owner.
 	Ownerless, LostLinks float64
-	// Traffic is the bytes that the nodes send each other on their links, for each answer.
+	// Traffic is the bytes that the nodes send each other on their links, per response.
 	Traffic float64
-	// Series is the most that one node gives Prometheus.
+	// Series is the largest number of Prometheus series that any node exports.
 	Series float64
-	// Busy is the part of the time in which the busiest node has scheduled.
+	// Busy is the fraction of the time that the busiest node has spent scheduling.
 	Busy float64
-	// These are for each answer: how often it has entered the queue, and the scheduler's steps.
+	// These are per response: how often the request entered the queue, and the scheduler's steps.
 	Entries, EnginesRead, WaitersVisited float64
 }
 
-// loadFigures are of the requests that have ended in a phase, or of the first tokens in it. Times are in seconds.
+// loadFigures describes the requests that ended in a phase, or that got their first token in it.
+// Times are in seconds.
 type loadFigures struct {
 	Answers, Failed, Tokens float64
-	Answer, Token           float64 // means
-	// Spent is the time that all requests have spent within the phase, divided by its answers. In a steady state that is the mean
-	// answer (Little's law). Unlike Answer, it counts the requests that still wait, so it does not reward holding them for longer.
+	Answer, Token           float64 // the mean latency and the mean time per token
+	// Spent is the total time that requests spent within the phase, divided by the number of
+	// responses. In a steady state, that is the mean latency (Little's law). Unlike Answer, it
+	// includes requests that are still queued, so it does not reward queueing them for longer.
 	Spent float64
-	// FirstP90 counts a request that has had no token by the end with its wait so far.
+	// FirstP90 is the p90 time to first token. A request without a token at the end of the phase
+	// counts with its wait so far.
 	FirstP90 float64
 }
 
@@ -98,7 +104,7 @@ func addStats(sum *engine.Stats, e *nodetest.Engine) {
 	})
 }
 
-// readNodes returns the metrics of the live nodes' cluster, links and queue.
+// readNodes returns the live nodes' metrics about the cluster, the links and the queue.
 func (w *world) readNodes() map[*gateway]metrics {
 	all := make(map[*gateway]metrics)
 	for _, g := range w.gateways {
@@ -136,7 +142,8 @@ func parseMetrics(page string) metrics {
 	return m
 }
 
-// of panics for a metric that no node has, which would else pass every bound.
+// of returns a metric's value. It panics for an unknown metric, because a zero would pass every
+// bound.
 func (m metrics) of(name string) float64 {
 	value, isKnown := m[name]
 	if !isKnown {

@@ -34,10 +34,11 @@ func TestScaleRealSchedulerCostsTheSameOnManyEngines(t *testing.T) {
 	printGoal(many/few, 2, "scheduling a request takes %.1f times as long on eight times the engines; at most 2", many/few)
 }
 
-// realPhase is for how long a real node is measured.
+// realPhase is how long a real node is measured.
 const realPhase = 30 * time.Second
 
-// slowedDown makes engines and clients take so many times as long, so that a fleet of that many times the size ends as many requests.
+// slowedDown slows engines and clients down by factor, so that a fleet that is factor times larger
+// has the same request rate.
 func slowedDown(s scenario, factor time.Duration) scenario {
 	s.Slowness = factor
 	s.Ramp *= factor

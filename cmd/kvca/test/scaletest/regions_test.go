@@ -23,8 +23,8 @@ func chatsBesideTeams() scenario {
 	return s
 }
 
-// A node gets another's reading of an engine one way between the regions late. Single runs vary, so the test compares pairs of runs
-// with the same seed.
+// With shared probes, a node gets another node's reading of an engine late, by the one-way latency
+// between the regions. Single runs vary, so the test compares pairs of runs with the same seed.
 func TestScaleRegionsGetFirstTokensNoLaterForSharedProbes(t *testing.T) {
 	skipUnlessLarge(t)
 	s := chatsBesideTeams()

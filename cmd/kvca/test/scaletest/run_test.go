@@ -27,7 +27,7 @@ var profileFile = flag.String("profile", "", "write the CPU profile of each run 
 const (
 	// scenarioVariable gives a child process its scenario, as JSON.
 	scenarioVariable = "KVCATEST_SCENARIO"
-	// figuresPrefix begins the last line of its output.
+	// figuresPrefix begins the last line of a child's output.
 	figuresPrefix = "figures: "
 	// runTimeout is in real time. It ends a run whose virtual time stands still.
 	runTimeout = time.Hour
@@ -37,13 +37,15 @@ const (
 type scenario struct {
 	Seed           uint64
 	Nodes, Engines int
-	// Profile names the engines' timing, and KVTokens is the memory of each.
+	// Profile is the name of the engines' timing profile, and KVTokens is the size of each KV
+	// cache.
 	Profile  string
 	KVTokens int
-	// Settings are the keys of all nodes' files.
+	// Settings are added to every node's configuration file.
 	Settings map[string]any
 	Loads    []load
-	// Distance puts every other node into a second region, so far away one way. Clients and engines are near to all nodes.
+	// Distance is the one-way latency to a second region, which has every other node. Clients and
+	// engines are close to all nodes.
 	Distance time.Duration
 	// HasOwnProbes lets each node make all probes itself, as nodes of 0.9.0 do.
 	HasOwnProbes bool
@@ -57,7 +59,7 @@ type scenario struct {
 	Slowness time.Duration
 }
 
-// phase is a stretch of a run. Only one with a name is measured.
+// phase is a period of a run. It is measured only if it has a name.
 type phase struct {
 	Name     string
 	Duration time.Duration
@@ -96,7 +98,7 @@ func play(t *testing.T, s scenario) (all []figures) {
 	return all
 }
 
-// TestMain leaves a child process only the test that plays its scenario.
+// TestMain restricts a child process to the test that runs its scenario.
 func TestMain(m *testing.M) {
 	flag.Parse()
 	if os.Getenv(scenarioVariable) != "" {
@@ -105,7 +107,8 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// TestOneRun is the child process of play. In any other process, it plays a small scenario as such a child.
+// TestOneRun is the child process of play. In any other process, it runs a small scenario as such a
+// child.
 func TestOneRun(t *testing.T) {
 	text := os.Getenv(scenarioVariable)
 	if text == "" {
@@ -120,7 +123,7 @@ func TestOneRun(t *testing.T) {
 	if err := json.Unmarshal([]byte(text), &s); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { // after all others: the clients never stop, so the test could not end
+	t.Cleanup(func() { // runs last; exit, because the clients never stop and the test could not end
 		if !t.Failed() {
 			syscall.Exit(0)
 		}
@@ -137,7 +140,8 @@ func TestOneRun(t *testing.T) {
 }
 
 func playInVirtualTime(t *testing.T, s scenario) []figures {
-	// The first call starts goroutines that never end, which must not belong to a bubble.
+	// The first call to signal.Notify starts goroutines that never end. They must not belong to a
+	// synctest bubble.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
 	random.Replace(simtest.MomentSource(s.Seed))
 	if s.IsCharged {
@@ -155,7 +159,7 @@ func playInVirtualTime(t *testing.T, s scenario) []figures {
 	return <-result
 }
 
-// charge runs work, and then sleeps for as long as that took CPU.
+// charge runs work, and then sleeps for as long as the CPU time that it used.
 func charge(work func()) time.Duration {
 	runtime.LockOSThread()
 	before := threadCPU()

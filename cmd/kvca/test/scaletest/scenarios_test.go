@@ -29,7 +29,8 @@ const fewEngines = 64
 
 var underAuto = map[string]any{"max_active": "auto", "queue_wait": "10m", "queue_size": 16384}
 
-// overloaded has small engines, each of which ends about 1.5 requests a second while ten more wait.
+// overloaded returns a scenario with small engines. Each finishes about 1.5 requests per second,
+// and has ten more queued.
 func overloaded(nodes, engines int) scenario {
 	backlog := load{
 		Name: agents, Class: 9, Workers: 15, SystemPrompts: 8, SystemTokens: 1000, Pause: 500 * time.Millisecond, EventTokens: 64,
@@ -71,7 +72,7 @@ func printGoal(value, limit float64, format string, args ...any) {
 func TestScaleQueueKeepsItsPromisesOnManyEngines(t *testing.T) {
 	skipUnlessLarge(t)
 	phases := []phase{
-		{Duration: 20 * time.Second}, // for the first backlog, whose sizes were guessed before any answer had ended
+		{Duration: 20 * time.Second}, // skip the first backlog, whose sizes were estimated before any response had ended
 		{Name: "steady", Duration: 10 * time.Second},
 		{Name: "restarts", Duration: 10 * time.Second, Fault: restartEngines},
 		{Duration: 5 * time.Second, Fault: killScheduler},
@@ -89,7 +90,8 @@ func TestScaleQueueKeepsItsPromisesOnManyEngines(t *testing.T) {
 	}
 }
 
-// meanOfSeeds returns the mean output and cached share in each phase of a small run, where one seed's output is off by up to 5 %.
+// meanOfSeeds returns the output and the cached share in each phase of a small run, averaged over
+// several seeds. A single seed's output is off by up to 5 %.
 func meanOfSeeds(t *testing.T, s scenario) (means []figures) {
 	const seeds = 4
 	for range seeds {
@@ -108,7 +110,7 @@ func meanOfSeeds(t *testing.T, s scenario) (means []figures) {
 	return means
 }
 
-// expectLike compares a phase of chatsBesideAgents with the same on few engines.
+// expectLike compares a phase of chatsBesideAgents with the same phase on a small fleet.
 func expectLike(t *testing.T, f, base figures) {
 	t.Helper()
 	printGoal(0.95*base.Output, f.Output, "%s: an engine's output is %.1f; at most 5 %% below %.1f", f.Phase, f.Output, base.Output)
@@ -141,8 +143,8 @@ func TestScaleManyNodesAnswerAsOne(t *testing.T) {
 		Name: agents, Workers: 20, SystemPrompts: 8, SystemTokens: 1000, Pause: time.Second, EventTokens: 64,
 		Turns: span{4, 12}, First: span{3000, 5000}, Later: span{200, 1000}, Answer: span{50, 150},
 	}}
-	// The first backlog takes about 50 s, and the answers a second swing by half meanwhile. A short phase would only show when
-	// that wave comes, and runs of one seed would differ by 2 %.
+	// The first backlog takes about 50 s, during which the response rate swings by half. A short
+	// phase would only measure the timing of that wave, and runs of one seed would differ by 2 %.
 	held.Phases = []phase{{Duration: 14 * time.Second}, {Name: "steady", Duration: time.Minute}}
 
 	t.Run("defaults", func(t *testing.T) { compareNodes(t, busy) })
@@ -173,7 +175,7 @@ func TestStudySchedulersWorkFollowsTheRequests(t *testing.T) {
 	many.Phases = append(slices.Clone(few.Phases), phase{Name: "restart", Duration: 5 * time.Second, Fault: restartEngines})
 	base, phases := play(t, few)[0], play(t, many)
 	f, restart := phases[0], phases[1]
-	const most = 1.6 // runs give 1.1 to 1.3, and work that follows the fleet gives 3
+	const most = 1.6 // runs give 1.1 to 1.3; work proportional to the fleet's size would give 3
 	if f.EnginesRead > most*base.EnginesRead || f.WaitersVisited > most*base.WaitersVisited {
 		t.Errorf("three times the engines take over %v times the steps for an answer", most)
 	}

@@ -18,7 +18,7 @@ import (
 
 const (
 	model = "m"
-	// settleTime lets the nodes find each other and read the engines.
+	// settleTime lets the nodes find each other and probe the engines.
 	settleTime = 4 * time.Second
 	// An engine restarts every restartEvery, and is down for restartTime.
 	restartEvery = 5 * time.Second
@@ -93,7 +93,8 @@ func (w *world) countProbes(e *engine.Server) http.Handler {
 	})
 }
 
-// sharedConfig returns what the files of all nodes have. write makes a further file, and returns its path.
+// sharedConfig returns the settings that all nodes have in common. write creates an additional
+// file, and returns its path.
 func (s *scenario) sharedConfig(backends []map[string]string, write func(name, text string) string) nodetest.Config {
 	shared := nodetest.Config{"backend": backends, "admin_token_file": write("admin.token", nodetest.Key("admin"))}
 	maps.Copy(shared, s.Settings)
@@ -160,7 +161,7 @@ func (w *world) restartEngines() {
 	}
 }
 
-// killScheduler kills the node that has admitted most waiters.
+// killScheduler kills the node that has admitted the most queued requests.
 func (w *world) killScheduler() {
 	var scheduler *gateway
 	most := 0.0
