@@ -60,7 +60,7 @@ func TestStatusReachesAGuardedNodeOrNamesTheMissingFlag(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		args []string
-		want string // in the error; empty for none
+		want string // expected in the error; empty for no error
 	}{
 		"three flags":             {[]string{"--admin", r.AdminURL(), "--ca-file", ca, "--token-file", token}, ""},
 		"file":                    {[]string{"--config", file(address, cert, "")}, ""},

@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// supervisesFor names the file that the engine's process id is to be written to, in the
-// environment of a test that is run as the agent.
+// supervisesFor is the environment variable that makes the test binary act as the agent. Its value
+// is the file to which the engine writes its process ID.
 const supervisesFor = "KVCA_TEST_SUPERVISES_FOR"
 
 func TestAnEngineEndsWithAnAgentThatIsKilled(t *testing.T) {

@@ -35,7 +35,7 @@ func post(t *testing.T, url string) {
 	}
 }
 
-// agentOf reads an agent's command line.
+// agentOf parses an agent's command line.
 func agentOf(t *testing.T, args ...string) (s *config.Agent, err error) {
 	t.Helper()
 	command := agentCommand()
@@ -52,7 +52,7 @@ func agentOf(t *testing.T, args ...string) (s *config.Agent, err error) {
 
 const agentToken = "a-token-of-more-than-16-bytes"
 
-func TestAnAgentTellsTheClusterAndIsForgotten(t *testing.T) {
+func TestAgentsBlocksReachTheClusterAndAreDroppedWhenItStops(t *testing.T) {
 	longtest.SkipIfShort(t)
 	t.Parallel()
 	agents := simtest.WriteFile(t, "agents", "host "+agentToken+" sim-0,sim-1\n")
@@ -122,7 +122,7 @@ func TestEnginesAreStartedWithTheirEvents(t *testing.T) {
 	events, replay := netip.MustParseAddrPort("127.0.0.1:5001"), netip.MustParseAddrPort("127.0.0.1:6001")
 	for _, c := range []struct {
 		command string
-		want    []string // in the command, once each
+		want    []string // each must occur once in the command
 		not     string
 	}{
 		{"vllm serve m", []string{"--enable-prefix-caching", `"enable_kv_cache_events":true`, `"endpoint":"tcp://127.0.0.1:5001"`, `"replay_endpoint":"tcp://127.0.0.1:6001"`}, "hash"},
@@ -145,9 +145,8 @@ func TestEnginesAreStartedWithTheirEvents(t *testing.T) {
 	}
 }
 
-// An engine that ends is started again, and one that is told to end takes its
-// children along.
-func TestAnEngineIsKeptRunningAndEndedWhole(t *testing.T) {
+// An engine that exits is restarted. Stopping an engine also stops its child processes.
+func TestEngineIsRestartedAndStoppedWithItsChildren(t *testing.T) {
 	longtest.SkipIfShort(t)
 	dir := t.TempDir()
 	script := simtest.WriteFile(t, "engine.sh", `echo run >> "$1/runs"
@@ -178,7 +177,7 @@ sleep 1000 & echo $! > "$1/child"; wait
 	})
 }
 
-// waitFor waits until what other processes do has come about.
+// waitFor polls until done returns true. It is for conditions that depend on other processes.
 func waitFor(t *testing.T, what string, done func() bool) {
 	t.Helper()
 	for end := time.Now().Add(waitLimit); !done(); time.Sleep(5 * time.Millisecond) {
@@ -188,7 +187,7 @@ func waitFor(t *testing.T, what string, done func() bool) {
 	}
 }
 
-// A node that has ports for agents alone takes what an agent says, and no peer.
+// A node whose cluster ports are open only for agents accepts an agent's data, but no peer.
 func TestNodeForAgentsTakesNoPeers(t *testing.T) {
 	longtest.SkipIfShort(t)
 	engine := runMember(t, "engines", nil, map[string][]string{"simulate": {"1"}, "simulate-events": {"true"}, "gossip": {config.Off}, "link": nil}).SimulatedBackends()[0]

@@ -13,7 +13,7 @@ import (
 	"kvca/internal/filewatch"
 )
 
-func TestAgentFollowsItsTokenFile(t *testing.T) {
+func TestAgentReloadsItsTokenFile(t *testing.T) {
 	longtest.SkipIfShort(t)
 	agents := simtest.WriteFile(t, "agents", "host "+agentToken+" e\n")
 	n := runMember(t, "gw", nil, map[string][]string{"agents-file": {agents}})

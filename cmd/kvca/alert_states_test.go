@@ -237,7 +237,8 @@ func enterFailingClient(t *testing.T, watch func(...*running)) {
 	n.repeatUntil(t, "kvca_backend_avoided_total", func() { n.Chat(t, distinctChat(1000)) })
 }
 
-// enterLostAdapter has one node load an adapter, and watches one that joins later with a further engine.
+// enterLostAdapter loads a LoRA adapter through one node. A second node then joins with an
+// additional engine, which lacks the adapter.
 func enterLostAdapter(t *testing.T, watch func(...*running)) {
 	holder := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		io.WriteString(w, `{"data":[{"id":"sim"},{"id":"sql","parent":"sim"}]}`)
@@ -274,7 +275,8 @@ func enterNodeWithoutEngines(t *testing.T, watch func(...*running)) {
 	watch(first, n)
 }
 
-// enterBrokenLink has a node advertise a relay in front of its link port, and then ends the relay.
+// enterBrokenLink makes a node advertise a relay in front of its link port, and then stops the
+// relay.
 func enterBrokenLink(t *testing.T, watch func(...*running)) {
 	relay, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -299,7 +301,7 @@ func enterBrokenLink(t *testing.T, watch func(...*running)) {
 	}
 }
 
-// relayTo passes connections on to an address until ctx ends, and then closes them and the listener.
+// relayTo forwards connections to an address until ctx ends, and then closes them and the listener.
 func relayTo(ctx context.Context, l net.Listener, address string) {
 	context.AfterFunc(ctx, func() { l.Close() })
 	var copying sync.WaitGroup
@@ -358,7 +360,8 @@ func stubEngine(t *testing.T, chat http.HandlerFunc) *httptest.Server {
 	return s
 }
 
-// answerAfter answers that almost nothing of a prompt of 1,000 tokens was cached.
+// answerAfter returns a handler that responds after a delay, and reports almost no cached tokens
+// for a prompt of 1,000 tokens.
 func answerAfter(delay time.Duration) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		select {
@@ -372,12 +375,12 @@ func answerAfter(delay time.Duration) http.HandlerFunc {
 
 var chatsMade atomic.Int64
 
-// distinctChat returns a chat of about so many bytes that begins like no other.
+// distinctChat returns a chat of roughly the given length, with a unique beginning.
 func distinctChat(bytes int) string {
 	return strings.Replace(aChat, `"hi"`, fmt.Sprintf(`"%d %s"`, chatsMade.Add(1), strings.Repeat("sea ", bytes/4)), 1)
 }
 
-// postAndDiscard sends a chat whose answer may break off.
+// postAndDiscard sends a chat and discards the response, which may be truncated.
 func (r *running) postAndDiscard(t *testing.T, body string) {
 	answer, err := r.Client.Post(r.ClientURL()+"/v1/chat/completions", "application/json", strings.NewReader(body))
 	if err != nil {
@@ -396,7 +399,7 @@ func (r *running) chatTogether(t *testing.T, count int) {
 	sending.Wait()
 }
 
-// leaveChatsOpen sends three chats, whose clients stay until the test ends.
+// leaveChatsOpen sends three chats, whose clients stay connected until the test ends.
 func (r *running) leaveChatsOpen(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var clients sync.WaitGroup

@@ -21,8 +21,8 @@ import (
 
 const alertsFile = "../../deploy/prometheus/alerts.yaml"
 
-// untestedAlerts are those whose state a test can't bring a node into. Their rule tests use made-up
-// series.
+// untestedAlerts lists the alerts that a test can't trigger on a real node, and why. Their rule
+// tests use synthetic series.
 var untestedAlerts = map[string]string{
 	"KVCAPanics":      "it takes a bug",
 	"KVCANamesFail":   "it takes a failing name server in the host's resolv.conf",
@@ -34,9 +34,10 @@ var untestedAlerts = map[string]string{
 type alertState struct {
 	name  string
 	fires []string
-	// once says that the fault happens once. Otherwise it is taken to repeat every minute.
+	// once is true if the fault happens once. Otherwise it is assumed to repeat every minute.
 	once bool
-	// enter starts nodes, calls watch while they are still well, and brings them into the state.
+	// enter starts nodes, calls watch while they are still healthy, and then brings them into the
+	// state.
 	enter func(t *testing.T, watch func(...*running))
 }
 
@@ -52,8 +53,8 @@ func TestEveryAlertHasAStateOrAReason(t *testing.T) {
 	}
 }
 
-// Two scrapes of real nodes are drawn out to an hour, on which Prometheus evaluates the shipped rules.
-// The race detector would only make that slow, hence the build constraint.
+// The test extrapolates two scrapes of real nodes to an hour, on which Prometheus evaluates the
+// shipped rules. The race detector would only make that slow, hence the build constraint.
 func TestAlertsFireOnMetricsOfRealNodes(t *testing.T) {
 	longtest.SkipIfShort(t)
 	t.Parallel()
@@ -61,7 +62,8 @@ func TestAlertsFireOnMetricsOfRealNodes(t *testing.T) {
 	if err != nil {
 		t.Skip("promtool is not installed (Debian's package prometheus has it)")
 	}
-	// Some states take seconds of waiting. All of them at once would starve each other's nodes on a busy machine.
+	// Some states take seconds to reach. Running all of them at once would starve their nodes of
+	// CPU on a busy machine.
 	turns := make(chan struct{}, 4)
 	var states sync.WaitGroup
 	for _, s := range alertStates {
@@ -88,7 +90,7 @@ func (s *alertState) check(t *testing.T, promtool string) {
 		series = append(series, s.drawOut(t, fmt.Sprint("node-", i), before[i], n.scrape(t))...)
 	}
 	evaluate := exec.CommandContext(t.Context(), promtool, "test", "rules", s.writeRuleTest(t, series))
-	evaluate.Env = append(os.Environ(), "GOMAXPROCS=1") // more threads only cost it CPU
+	evaluate.Env = append(os.Environ(), "GOMAXPROCS=1") // more threads would only use more CPU
 	if out, err := evaluate.CombinedOutput(); err != nil {
 		t.Errorf("promtool: %v\n%s\nseries: %v", err, out, series)
 	}
@@ -97,7 +99,8 @@ func (s *alertState) check(t *testing.T, promtool string) {
 // alertRule matches one rule of alertsFile with its indented lines, and captures its name.
 var alertRule = regexp.MustCompile(`(?m)^ {6}- alert: (\w+)\n(?: {8}.*\n)+`)
 
-// judgedRules returns alertsFile without the alerts that the state's test doesn't look at, which take most of promtool's time.
+// judgedRules returns alertsFile with only the alerts that this state checks. The others would take
+// most of promtool's time.
 func (s *alertState) judgedRules(t *testing.T) string {
 	return alertRule.ReplaceAllStringFunc(readRules(t), func(rule string) string {
 		if len(s.fires) == 0 || slices.Contains(s.fires, alertRule.FindStringSubmatch(rule)[1]) {
@@ -116,8 +119,8 @@ func readRules(t *testing.T) string {
 	return string(text)
 }
 
-// drawOut returns promtool's input for the series that the rules name: ten minutes of the first scrape,
-// and then an hour in the state.
+// drawOut returns promtool's input for the series that the rules use: ten minutes with the values
+// of the first scrape, and then an hour in the state.
 func (s *alertState) drawOut(t *testing.T, instance string, before, after samples) (input []map[string]string) {
 	rules, all := s.judgedRules(t), maps.Clone(before)
 	maps.Copy(all, after)
@@ -162,7 +165,7 @@ func (s *alertState) writeRuleTest(t *testing.T, series []map[string]string) (fi
 	if len(s.fires) > 0 {
 		selector += fmt.Sprintf(",alertname=~%q", strings.Join(s.fires, "|"))
 	} else {
-		selector += `,alertname!="KVCAGatewaySlow"` // that would measure the machine
+		selector += `,alertname!="KVCAGatewaySlow"` // this alert would depend on the machine's speed
 	}
 	text, err := json.Marshal(map[string]any{
 		"rule_files": []string{rules},

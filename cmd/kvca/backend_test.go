@@ -54,7 +54,7 @@ func TestBackendsAreChangedByCommand(t *testing.T) {
 	}
 }
 
-// draining is an admin API whose one backend has ever fewer requests, down to least.
+// draining starts a fake admin API with one backend, whose number of requests counts down to least.
 func draining(t *testing.T, requests, least int64) string {
 	t.Helper()
 	var left atomic.Int64
@@ -70,7 +70,7 @@ func draining(t *testing.T, requests, least int64) string {
 	return s.URL
 }
 
-func TestDrainWaitsForRequestsAndNoLongerThanItMay(t *testing.T) {
+func TestDrainWaitsForRequestsUntilItsTimeout(t *testing.T) {
 	longtest.SkipIfShort(t)
 	if out, errs, code := kvca(t, "", "backend", "drain", "--wait", "--admin", draining(t, 2, 0), "gpu-1"); code != 0 || !strings.Contains(out, "no requests any more") {
 		t.Errorf("code %d, output %q, errors %q", code, out, errs)
@@ -116,7 +116,7 @@ func TestWaitEndsOnlyWhenTheEngineServes(t *testing.T) {
 	}
 }
 
-func TestWaitHeedsEveryNode(t *testing.T) {
+func TestWaitNeedsTheBackendHealthyOnEveryNode(t *testing.T) {
 	for peers, want := range map[string]string{
 		`{}`:                  "is not known to the node gw-2",
 		`{"gw-2":"starting"}`: "is starting for the node gw-2",

@@ -49,7 +49,7 @@ func TestBenchRunsWithAProductionConfigKeysAndTLS(t *testing.T) {
 	url, key, ca := guardedEngine(t)
 	taken := strings.TrimPrefix(url, "https://")
 	production := simtest.WriteFile(t, "kvca.yaml", "backend: ["+url+"]\nlisten: "+taken+"\njoin: ["+taken+"]\nkeys_file: /absent\naccess_log: /absent/log\n")
-	// A trace fits any duration, also where a busy machine makes the engine seem slow.
+	// A trace works with any duration, even if a busy machine makes the engine seem slow.
 	file := simtest.WriteFile(t, "trace.csv", "timestamp,prompt_tokens,completion_tokens\n2026-01-01T10:00:00Z,300,5\n2026-01-01T11:00:00Z,300,5\n")
 	for name, other := range map[string][]string{"least-request": {"--nodes", "3"}, url + "/v1": {"--against", url + "/v1", "--against-key-file", key}} {
 		out, errs, _ := kvca(t, "", append([]string{"bench", "--json", "--config", production, "--api-key-file", key, "--ca-file", ca, "--trace", file}, other...)...)

@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// conversation is a chat of a system prompt of n letters and one exchange.
+// conversation returns a chat with a system prompt of n letters and one user message, and
+// optionally a follow-up.
 func conversation(n int, followUp bool) string {
 	messages := `{"role":"system","content":"` + strings.Repeat("a", n) + `"},{"role":"user","content":"hello"}`
 	if followUp {
@@ -15,8 +16,8 @@ func conversation(n int, followUp bool) string {
 	return `{"model":"sim","messages":[` + messages + `],"max_tokens":4}`
 }
 
-// The output is what scripts compare between nodes and versions: with the key of
-// the default cluster name it never changes.
+// Scripts compare this output between nodes and versions. With the hash key of the default cluster
+// name, it must never change.
 func TestChainIsStable(t *testing.T) {
 	out, errs, code := kvca(t, conversation(1500, true), "chain")
 	if code != 0 {
@@ -61,7 +62,7 @@ func TestHashKeyChangesTheChain(t *testing.T) {
 	}
 }
 
-func TestChainRefusals(t *testing.T) {
+func TestChainRejectsInvalidInput(t *testing.T) {
 	for want, args := range map[string][]string{
 		"want one of /v1/chat/completions": {"--endpoint", "/v1/embeddings"},
 		"want a multiple of 8":             {"--block-size", "100"},

@@ -18,8 +18,8 @@ import (
 	"kvca/state"
 )
 
-// runCluster starts that many nodes that join the first and share its two
-// simulated backends, and waits until they route as one.
+// runCluster starts count nodes that join the first one and share its two simulated backends. It
+// waits until they have formed a cluster.
 func runCluster(t *testing.T, count int, flags map[string][]string) []*running {
 	t.Helper()
 	var nodes []*running
@@ -32,7 +32,7 @@ func runCluster(t *testing.T, count int, flags map[string][]string) []*running {
 	return nodes
 }
 
-// runMember starts a node that joins the first of those before it.
+// runMember starts a node that joins the first node in before.
 func runMember(t *testing.T, name string, before []*running, flags map[string][]string) *running {
 	t.Helper()
 	given := map[string][]string{
@@ -54,7 +54,7 @@ func runMember(t *testing.T, name string, before []*running, flags map[string][]
 	return run(t, given)
 }
 
-// eventually waits for what must come.
+// eventually polls until a condition holds, and fails the test after waitLimit.
 func (r *running) eventually(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	for end := time.Now().Add(waitLimit); !is(); time.Sleep(5 * time.Millisecond) {
@@ -73,7 +73,7 @@ func (r *running) status(t *testing.T) *clusterstatus.Status {
 	return s
 }
 
-// backend is a backend's status, nil where the node does not know it.
+// backend returns a backend's status, or nil if the node does not know the backend.
 func (r *running) backend(t *testing.T, id string) *clusterstatus.BackendStatus {
 	t.Helper()
 	all := r.status(t).Backends
@@ -147,7 +147,7 @@ func TestFollowUpAtAnotherNodeReachesTheBackendOfItsConversation(t *testing.T) {
 	}
 }
 
-func TestOperatorOfOneNodeDrainsForAll(t *testing.T) {
+func TestDrainAtOneNodeAppliesToAllNodes(t *testing.T) {
 	longtest.SkipIfShort(t)
 	t.Parallel()
 	nodes := runCluster(t, 2, nil)
@@ -232,8 +232,8 @@ func TestNodeThatStopsLeavesItsBackendsToTheOthers(t *testing.T) {
 	}
 }
 
-// What `promtool check metrics` checks, of a node with peers, and that each metric
-// has its line in the manual.
+// The test applies the checks of `promtool check metrics` to a node with peers, and checks that the
+// manual lists each metric.
 func TestMetricsOfPeersAreCleanAndListed(t *testing.T) {
 	longtest.SkipIfShort(t)
 	nodes := runCluster(t, 2, nil)
@@ -270,7 +270,7 @@ func TestMetricsOfPeersAreCleanAndListed(t *testing.T) {
 	}
 }
 
-// waitLinked waits until the node is ready as one of that many.
+// waitLinked waits until the node is ready in a cluster with the given number of members.
 func (r *running) waitLinked(t *testing.T, members int) {
 	t.Helper()
 	if err := r.WaitReady(t.Context(), members); err != nil {
@@ -278,7 +278,7 @@ func (r *running) waitLinked(t *testing.T, members int) {
 	}
 }
 
-func TestLinksTakeCertificatesOfTheirOwn(t *testing.T) {
+func TestLinksUseTheirOwnCertificates(t *testing.T) {
 	longtest.SkipIfShort(t)
 	cert, key, ca := simtest.CertificateFiles(t)
 	runCluster(t, 2, map[string][]string{"cluster-cert": {cert}, "cluster-key": {key}, "cluster-ca": {ca}})

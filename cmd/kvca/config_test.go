@@ -12,7 +12,8 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// invalidFiles are files that a node can't start with, one for each setting that names some.
+// invalidFiles returns a configuration in which each setting that takes a file points to an invalid
+// one, and the keys of those settings.
 func invalidFiles(t *testing.T) (config string, keys []string) {
 	t.Helper()
 	bad := simtest.WriteFile(t, "bad", "no\n")
@@ -66,7 +67,7 @@ func TestCheckPassesGoodFilesAndLeavesNothingBehind(t *testing.T) {
 	}
 }
 
-func TestCheckWarnsOfWhatANodeStartsWithAllTheSame(t *testing.T) {
+func TestCheckWarnsOfProblemsThatDoNotPreventAStart(t *testing.T) {
 	keys := simtest.WriteFile(t, "keys.yaml", "anonymous: {}\ntenants:\n- name: acme\n  wieght: 2\n")
 	reserving := simtest.WriteFile(t, "keys.yaml", "anonymous: {reserved_percent: 10}\n")
 	for want, args := range map[string][]string{
@@ -83,7 +84,7 @@ func TestCheckWarnsOfWhatANodeStartsWithAllTheSame(t *testing.T) {
 	}
 }
 
-func TestCheckFindsWhatThisHostCannotListenAt(t *testing.T) {
+func TestCheckRejectsAListenAddressOfAnotherHost(t *testing.T) {
 	_, errs, code := kvca(t, "", "config", "check", "--listen", "192.0.2.1:0")
 	if code != 1 || !strings.Contains(errs, "this host can't listen at 192.0.2.1:0") {
 		t.Errorf("code %d, errors %q", code, errs)
@@ -98,7 +99,7 @@ func TestCheckFindsWhatThisHostCannotListenAt(t *testing.T) {
 	}
 }
 
-func TestOneAddressForTwoListenersIsAFault(t *testing.T) {
+func TestTwoListenersOnOneAddressAreRejected(t *testing.T) {
 	for _, c := range []struct {
 		listen, admin string
 		fault         bool
@@ -116,7 +117,7 @@ func TestOneAddressForTwoListenersIsAFault(t *testing.T) {
 	}
 }
 
-func TestWhatConfigShowPrintsMeansTheSame(t *testing.T) {
+func TestConfigShowOutputLoadsToTheSameSettings(t *testing.T) {
 	t.Setenv("KVCA_TTL", "5m")
 	file := simtest.WriteFile(t, "kvca.yaml", `backend: [gpu-1=http://10.0.0.11:8000, {id: gpu-2, url: "http://[::1]:8000", models: ["a, b", "null"]}]
 alias: ["x: y=z #1"]
@@ -174,8 +175,9 @@ func TestConfigCheck(t *testing.T) {
 	}
 }
 
-// A variable that holds the token where its file was to be named must not end in the log.
-func TestErrorsNeverShowASecretThatCameForItsFile(t *testing.T) {
+// If an operator passes a secret where the path of its file was expected, the secret must not end
+// up in the log.
+func TestErrorsNeverShowASecretPassedInPlaceOfAPath(t *testing.T) {
 	const secret = "kX0/3pTz1v+Yw2b7m9Qf5sD8hJ4nL6rC0uE1iO3aA7s="
 	for _, flag := range []string{
 		"admin-token-file", "admin-read-token-file", "keys-file", "tls-key", "admin-tls-key", "cluster-secret-file", "cluster-key", "hash-key-file", "agents-file", "trace-headers-file",
@@ -201,14 +203,15 @@ func TestErrorsNeverShowASecretThatCameForItsFile(t *testing.T) {
 			t.Errorf("%s: code %d, %q", args[0], code, all)
 		}
 	}
-	// The name of a file that is not there is worth knowing.
+	// The path of a missing file is still shown.
 	_, err := config.Load(config.Sources{Flags: map[string][]string{"hash-key-file": {"/etc/no-such-folder/hash.key"}}})
 	if err == nil || !strings.Contains(err.Error(), "/etc/no-such-folder/hash.key") {
 		t.Errorf("a path that leads nowhere: %v", err)
 	}
 }
 
-// The systemd unit takes variables from a file, and its check has to agree with its start.
+// The systemd unit reads variables from a file, and its configuration check must see the same
+// settings as the node.
 func TestCheckReadsVariablesOnlyOnRequest(t *testing.T) {
 	file := simtest.WriteFile(t, "kvca.yaml", "listen: 127.0.0.1:0\nadmin: 127.0.0.1:0\nsimulate_events: true\n")
 	t.Setenv("KVCA_SIMULATE", "1")

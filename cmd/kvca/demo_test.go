@@ -25,7 +25,7 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// smallDemo is a demo whose users hardly think, on ports of its own.
+// smallDemo returns a demo on free ports, whose users have almost no think time.
 func smallDemo() *demoSettings {
 	d := &demoSettings{
 		listen: "127.0.0.1:0", admin: "127.0.0.1:0", nodes: 3, backends: 8, sessions: 8, profile: "8b", speed: 10,
@@ -35,7 +35,7 @@ func smallDemo() *demoSettings {
 	return d
 }
 
-// inFleet calls play with the gateways of d running, and ends them.
+// inFleet starts the demo's gateways, calls play, and stops them.
 func inFleet(t *testing.T, d *demoSettings, play func(context.Context, *demoFleet)) {
 	t.Helper()
 	f, err := openFleet(d, io.Discard, io.Discard)
@@ -52,10 +52,10 @@ func inFleet(t *testing.T, d *demoSettings, play func(context.Context, *demoFlee
 	}
 }
 
-// enoughTurns is how many turns show which of the gateways does better.
+// enoughTurns is the number of turns that is enough to show which gateway does better.
 const enoughTurns = 150
 
-// routed is about how many requests the gateway's nodes have booked.
+// routed returns roughly how many requests the gateway's nodes have routed.
 func (g *demoGateway) routed() (n uint64) {
 	for _, member := range g.nodes {
 		n += uint64(sumCounter([]*node.Node{member}, "kvca_decisions_total", ""))
@@ -158,7 +158,7 @@ func TestDemoPrintsACurlLineThatWorks(t *testing.T) {
 	})
 }
 
-// interrupter ends the demo once it has said how to try it.
+// interrupter is a writer that interrupts the demo once the demo has printed how to try it.
 type interrupter struct {
 	text      bytes.Buffer
 	interrupt func()
@@ -199,7 +199,7 @@ func TestDemoTakesAnotherPortOnlyForDefaults(t *testing.T) {
 	}
 }
 
-func TestDemoSaysAllThatIsWrong(t *testing.T) {
+func TestDemoReportsAllInvalidFlags(t *testing.T) {
 	_, errs, code := kvca(t, "", "demo", "--nodes", "17", "--backends", "0", "--sessions", "5000", "--profile", "9b", "--speed", "NaN", "--duration", "-1s")
 	for _, want := range []string{"--nodes: 17", "--backends: 0", "--sessions: 5000", "--profile", "8b, 32b or 70b", "--speed: NaN", "--duration: -1s"} {
 		if code != 1 || !strings.Contains(errs, want) {
@@ -208,7 +208,7 @@ func TestDemoSaysAllThatIsWrong(t *testing.T) {
 	}
 }
 
-// closing is a terminal that is closed once the demo has said how to try it.
+// closing simulates a terminal that is closed once the demo has printed how to try it.
 type closing struct{ closed bool }
 
 func (w *closing) Write(p []byte) (int, error) {
@@ -219,10 +219,10 @@ func (w *closing) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// smallArgs run a demo of hardly anything.
+// smallArgs runs the smallest possible demo.
 var smallArgs = []string{"kvca", "demo", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--nodes", "1", "--backends", "1", "--sessions", "1"}
 
-func TestDemoThatNobodySeesEnds(t *testing.T) {
+func TestDemoEndsWhenItsOutputFails(t *testing.T) {
 	longtest.SkipIfShort(t)
 	err := newApp(strings.NewReader(""), new(closing), io.Discard).RunContext(bounded(t), smallArgs)
 	if !errors.Is(err, syscall.EIO) {
@@ -233,7 +233,7 @@ func TestDemoThatNobodySeesEnds(t *testing.T) {
 func TestDemoEndsWithItsTerminal(t *testing.T) {
 	longtest.SkipIfShort(t)
 	heard := make(chan os.Signal, 1)
-	signal.Notify(heard, syscall.SIGHUP) // it is ignored where the tests were started by nohup
+	signal.Notify(heard, syscall.SIGHUP) // SIGHUP is ignored if the tests were started by nohup
 	defer signal.Stop(heard)
 	out := interrupter{interrupt: func() {
 		if err := syscall.Kill(os.Getpid(), syscall.SIGHUP); err != nil {

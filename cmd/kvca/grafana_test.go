@@ -90,7 +90,7 @@ type prometheusServer struct {
 func startPrometheus(t *testing.T, targets []string) *prometheusServer {
 	file := simtest.WriteFile(t, "prometheus.yaml", fmt.Sprintf(
 		"scrape_configs: [{job_name: kvca, scrape_interval: 1s, static_configs: [{targets: ['%s']}]}]", strings.Join(targets, "', '")))
-	free := httptest.NewServer(nil) // older versions don't log a port that they choose
+	free := httptest.NewServer(nil) // finds a free port; older versions of Prometheus don't log a port that they choose
 	free.Close()
 	p := &prometheusServer{address: free.Listener.Addr().String()}
 	process := exec.CommandContext(t.Context(), "prometheus", "--config.file="+file, "--storage.tsdb.path="+t.TempDir(), "--web.listen-address="+p.address)

@@ -13,7 +13,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// waitLimit bounds every wait of these tests; none comes near it.
+// waitLimit is the timeout of every wait in these tests. No wait should come near it.
 const waitLimit = 20 * time.Second
 
 // running is a node that runs in a test, and ends with it.
@@ -22,8 +22,8 @@ type running struct {
 	*simtest.RunningGateway
 }
 
-// standaloneSettings are settings of a node that has ports of its own and no peers, unless
-// flags say otherwise.
+// standaloneSettings returns the settings of a node with free ports and no peers, unless flags
+// override that.
 func standaloneSettings(t *testing.T, flags map[string][]string) *config.Settings {
 	t.Helper()
 	given := map[string][]string{"listen": {"127.0.0.1:0"}, "admin": {"127.0.0.1:0"}, "gossip": {"off"}}
@@ -37,13 +37,13 @@ func standaloneSettings(t *testing.T, flags map[string][]string) *config.Setting
 	return s
 }
 
-// run starts a node on ports of its own.
+// run starts a node on free ports.
 func run(t *testing.T, flags map[string][]string) *running {
 	t.Helper()
 	return runWith(t, flags, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit})
 }
 
-// runWith starts a node that client can ask.
+// runWith is like run, but calls the node with the given client.
 func runWith(t *testing.T, flags map[string][]string, client *http.Client) *running {
 	t.Helper()
 	s := standaloneSettings(t, flags)

@@ -28,7 +28,8 @@ type issued struct {
 	key *ecdsa.PrivateKey
 }
 
-// issue returns a certificate for names, or an authority's if there are none. It signs itself if by is nil.
+// issue returns a certificate for the names, or a CA certificate if there are none. It is
+// self-signed if by is nil.
 func issue(t *testing.T, by *issued, validFor time.Duration, names ...string) *issued {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -72,7 +73,7 @@ func tlsFlags(t *testing.T, chain ...*issued) []string {
 
 var twoNodes = []string{"--node", "127.0.0.1", "--node", "b=localhost", "--nginx", "10.0.0.5", "--backend", "gpu-1=http://10.0.0.11:8000"}
 
-// initSetup runs kvca init for twoNodes, and returns the new folder and the output.
+// initSetup runs kvca init for twoNodes, and returns the new directory and the output.
 func initSetup(t *testing.T, flags ...string) (folder, out string) {
 	t.Helper()
 	folder = filepath.Join(t.TempDir(), "setup")
@@ -90,7 +91,8 @@ func TestInitWritesSettingsThatPassTheStrictCheck(t *testing.T) {
 		for _, node := range []string{"gw-1", "b"} {
 			own := filepath.Join(folder, node)
 			text := strings.NewReplacer("/etc/kvca", own, "/var/log/kvca", own, "/var/lib/kvca", own).Replace(readPage(t, filepath.Join(own, "kvca.yaml")))
-			// The check of a host whose peers are on loopback can't find its address.
+			// With peers on loopback, the check can't detect the host's own address, so pass
+			// --advertise.
 			if out, errs, code := kvca(t, "", "config", "check", "--strict", "--advertise=127.0.0.1", simtest.WriteFile(t, "kvca.yaml", text)); code != 0 {
 				t.Errorf("code %d, output %q, errors %q, for\n%s", code, out, errs, text)
 			}
@@ -176,7 +178,7 @@ func TestInitNamesTheWrongFlagAndLeavesNothing(t *testing.T) {
 	}
 }
 
-func TestInitGivesNginxTheRootOfAnOwnAuthority(t *testing.T) {
+func TestInitGivesNginxTheRootOfAPrivateCA(t *testing.T) {
 	root := issue(t, nil, time.Hour)
 	leaf := issue(t, root, time.Hour, "*.example.com")
 	for _, flags := range [][]string{tlsFlags(t, leaf, root), append(tlsFlags(t, leaf), "--ca-file", certificateFile(t, root))} {

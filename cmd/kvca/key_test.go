@@ -10,7 +10,7 @@ import (
 	"kvca/proxy/tenant"
 )
 
-// tenantOfKey is the tenant that a file with the entry gives the key's owner.
+// tenantOfKey returns the tenant to which a keys file with the given entry maps the key.
 func tenantOfKey(t *testing.T, entry, key string) *tenant.Tenant {
 	t.Helper()
 	d, err := tenant.Open(simtest.WriteFile(t, "keys.yaml", "tenants:\n- name: acme\n  keys:\n  "+entry+"\n"), nil)
@@ -56,7 +56,7 @@ func TestGivenKeyIsHashedAndNotShown(t *testing.T) {
 	}
 }
 
-func TestKeyRefusals(t *testing.T) {
+func TestKeyRejectsInvalidInput(t *testing.T) {
 	long := strings.Repeat("k", tenant.MaxKeyBytes+1)
 	for in, want := range map[string]string{"": "0 bytes", "\n": "0 bytes", "two words of a key here": "space", "kléé": "ASCII", "${ACME_KEY}": "name of a variable", long: "want 1 to 256"} {
 		out, errs, code := kvca(t, in, "key", "--hash")

@@ -11,8 +11,8 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// clusterWithKVEvents starts that many nodes on backends that publish events; the first reads
-// them, the others too only where they are told to.
+// clusterWithKVEvents starts count nodes on backends that publish KV events. The first node
+// subscribes to the events, and the others only if all is true.
 func clusterWithKVEvents(t *testing.T, count int, all bool) []*running {
 	t.Helper()
 	first := runMember(t, "gw-0", nil, map[string][]string{"simulate-events": {"true"}})
@@ -33,7 +33,7 @@ func clusterWithKVEvents(t *testing.T, count int, all bool) []*running {
 	return nodes
 }
 
-// live is how many sources of the index are live.
+// live returns the number of live event publishers in the node's KV index.
 func (r *running) live(t *testing.T) (n int) {
 	t.Helper()
 	for _, s := range r.status(t).Index.Sources {
@@ -103,7 +103,8 @@ func TestAClearedCacheIsForgotten(t *testing.T) {
 	for _, e := range r.SimulatedBackends() {
 		post(t, e.URL+"/sim/clear")
 	}
-	// An engine tells it with its next step: prompts that nobody has seen reach each.
+	// An engine publishes the event with its next step, so send new prompts until each engine has
+	// had one.
 	n := 0
 	r.eventually(t, "told that the caches are empty", func() bool {
 		n++
@@ -112,7 +113,7 @@ func TestAClearedCacheIsForgotten(t *testing.T) {
 	})
 }
 
-// explained is how many cached tokens the node would predict.
+// explained returns the number of cached tokens that the node would predict for a body.
 func (r *running) explained(t *testing.T, body string) int {
 	t.Helper()
 	out, errs, code := kvca(t, body, "explain", "--admin", r.AdminURL(), "--json")
@@ -131,7 +132,8 @@ func (r *running) explained(t *testing.T, body string) int {
 	return n
 }
 
-// Only the events of all groups tell that a hit can't end in the middle of a cached prompt.
+// On a hybrid model, a hit can't end in the middle of a cached prompt. A node can only know that
+// from the events of all KV cache groups.
 func TestEventsOfASimulatedHybridPredictItsHits(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, attention := range []engine.Attention{engine.LinearAttention, engine.SlidingWindow} {

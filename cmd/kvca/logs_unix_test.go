@@ -20,7 +20,7 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// eachBrokenPipe runs a test with a pipe whose reader has ended, and with a full one.
+// eachBrokenPipe runs a test twice: with a pipe whose reader has exited, and with a full pipe.
 func eachBrokenPipe(t *testing.T, test func(t *testing.T, pipe *os.File)) {
 	longtest.SkipIfShort(t)
 	t.Parallel()
@@ -54,7 +54,8 @@ func fillPipe(t *testing.T, pipe *os.File) {
 	}
 }
 
-// startProgram runs kvca as a process with both outputs on a pipe. wait returns how it has ended, and kills it if it takes too long.
+// startProgram runs kvca as a process with both outputs on a pipe. wait returns how the process
+// exited, and kills the process if it takes too long.
 func startProgram(t *testing.T, pipe *os.File, args ...string) (process *os.Process, wait func() string) {
 	self, err := os.Executable()
 	if err != nil {
@@ -68,14 +69,14 @@ func startProgram(t *testing.T, pipe *os.File, args ...string) (process *os.Proc
 	t.Cleanup(func() { _ = cmd.Wait() })
 	return cmd.Process, func() string {
 		defer time.AfterFunc(2*waitLimit, func() { _ = cmd.Process.Kill() }).Stop()
-		_ = cmd.Wait() // the state says more
+		_ = cmd.Wait() // the process state has more detail
 		return cmd.ProcessState.String()
 	}
 }
 
 func expectCleanStop(t *testing.T, process *os.Process, wait func() string) {
 	t.Helper()
-	_ = process.Signal(syscall.SIGTERM) // wait tells of one that has ended before
+	_ = process.Signal(syscall.SIGTERM) // if the process has already exited, wait reports that
 	if got := wait(); got != "exit status 0" {
 		t.Errorf("after SIGTERM: %s", got)
 	}

@@ -16,7 +16,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if os.Args[0] == "bin/kvca" { // a link, for the commands of the manual
+	if os.Args[0] == "bin/kvca" { // run through a symlink, by the commands of the manual
 		main()
 	}
 	simtest.RunAndCheckLeaks(m)
@@ -31,8 +31,8 @@ func kvca(t *testing.T, in string, args ...string) (out, errs string, code int) 
 	return o.String(), e.String(), code
 }
 
-// bounded ends with the test, and fails it after a minute: what runs until a signal comes
-// must not wait for ever where the signal is ignored.
+// bounded returns a context that ends with the test, and fails the test after a minute. That way a
+// command that runs until a signal can't hang where the signal is ignored.
 func bounded(t *testing.T) context.Context {
 	t.Helper()
 	ctx, end := context.WithCancel(t.Context())
@@ -56,7 +56,7 @@ func TestVersionSaysWhatItWasBuiltFrom(t *testing.T) {
 	}
 }
 
-func TestUnknownFlagsAndCommandsAreOneLineWithTheOneThatIsMeant(t *testing.T) {
+func TestUnknownFlagOrCommandGivesOneLineWithASuggestion(t *testing.T) {
 	for want, args := range map[string][]string{"--listen": {"serve", "--lisen", ":1"}, "kvca --help": {"--verson"}, "status": {"statu"}} {
 		out, errs, code := kvca(t, "", args...)
 		if code != 1 || out != "" || strings.Count(errs, "\n") != 1 || !strings.Contains(errs, want) {
@@ -65,13 +65,13 @@ func TestUnknownFlagsAndCommandsAreOneLineWithTheOneThatIsMeant(t *testing.T) {
 	}
 }
 
-func TestHelpIsWhatNoCommandGives(t *testing.T) {
+func TestNoCommandPrintsHelp(t *testing.T) {
 	if out, errs, code := kvca(t, ""); code != 0 || errs != "" || !strings.Contains(out, "COMMANDS") {
 		t.Errorf("code %d, output %q, errors %q", code, out, errs)
 	}
 }
 
-func TestArgumentsWhereNoneBelongAreRefused(t *testing.T) {
+func TestUnexpectedArgumentsAreRejected(t *testing.T) {
 	for _, command := range []string{"serve", "chain", "status", "version"} {
 		if _, errs, code := kvca(t, "", command, "listen=:1"); code != 1 || !strings.Contains(errs, `"listen=:1"`) {
 			t.Errorf("%s: code %d, errors %q", command, code, errs)
@@ -100,7 +100,7 @@ func TestCompletionOffersFlags(t *testing.T) {
 	}
 }
 
-// leafCommands returns the commands that are more than a group of subcommands, by their whole names.
+// leafCommands returns the commands that are more than a group of subcommands, by their full names.
 func leafCommands(before string, commands []*cli.Command) map[string]*cli.Command {
 	all := map[string]*cli.Command{}
 	for _, c := range commands {

@@ -50,8 +50,8 @@ func TestMonthlyBillHasTheUsageThatClientsSaw(t *testing.T) {
 	_, section, _ := strings.Cut(readPage(t, repository+"docs/billing.md"), "## Write a monthly bill")
 	section, _, _ = strings.Cut(section, "\n#")
 	command := regexp.MustCompile(`--since \S+ --until \S+`).ReplaceAllString(codeBlocks(section, "sh"), "--since 2001-02 --until 2001-03")
-	// The requests move into that month. One log is rotated, and a copy of the other belongs to the next month. One line is cut,
-	// and one log is collected twice.
+	// The script moves the requests into the billed month. One log is rotated, and a copy of the
+	// other belongs to the next month. One line is truncated, and one log is collected twice.
 	printed := runScript(t, `kvca() { bin/kvca "$@"; }
 		inMonth() { sed -E "s/\"time\":\"[0-9]{4}-[0-9]{2}-[0-9]{2}/\"time\":\"$1-03/" '`+logs+`'/$2; }
 		mkdir logs && cd logs

@@ -41,7 +41,7 @@ func TestManualListsErrorCodes(t *testing.T) {
 	checkGenerated(t, page, "\n| status | code | meaning |\n|---|---|---|\n"+strings.Join(slices.Sorted(maps.Keys(rows)), ""))
 }
 
-// parsePackages parses the non-test files below the folders, by package folder.
+// parsePackages parses the non-test files below the given directories, by package directory.
 func parsePackages(t *testing.T, folders ...string) map[string][]*ast.File {
 	t.Helper()
 	packages := make(map[string][]*ast.File)
@@ -108,8 +108,8 @@ func codeParameter(f *ast.FuncDecl) int {
 	return slices.IndexFunc(names, func(n *ast.Ident) bool { return n.Name == "code" })
 }
 
-// statusIn returns the first error status that the nodes name, or 200 for an error that
-// has none of its own and so can only be an event in a stream.
+// statusIn returns the first HTTP error status that occurs in the syntax nodes. It returns 200 if
+// there is none, because such an error can only be an event in a stream.
 func statusIn(nodes ...ast.Node) int {
 	for _, root := range nodes {
 		for node := range ast.Preorder(root) {

@@ -11,7 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// otherProgramsFlags are the flags of engines, routers and tools that the manual's prose names.
+// otherProgramsFlags are the flags of engines, routers and tools that the manual's prose mentions.
 const otherProgramsFlags = `
 --admin-api-key --allow-auto-truncate --api-key --api-server-count --append --cacert --cache-aware-admission-window --cache-ram --context-shift --ctx-size --custom-dataset-type --data-parallel-external-lb
 --data-parallel-size --default-chat-template-kwargs --disable-radix-cache --disaggregation-bootstrap-port --dp-size --enable-cache-report
@@ -46,7 +46,7 @@ func TestManualNamesFlagsThatExist(t *testing.T) {
 	}
 }
 
-// Most examples name hosts that no test has, so they can't be run.
+// Most examples use hosts that don't exist in a test, so they can't be run.
 func TestManualGivesEachCommandOnlyItsOwnFlags(t *testing.T) {
 	commands := leafCommands("kvca", newApp(nil, io.Discard, io.Discard).Commands)
 	call := regexp.MustCompile("(?m)(?:^ *|[`(]|\\$ |bin/|sudo (?:-u kvca )?|-- /)(kvca [a-z][^`|#\n]*)")

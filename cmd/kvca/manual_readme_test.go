@@ -18,7 +18,8 @@ func TestManualReadmeServesAChat(t *testing.T) {
 	if !found {
 		t.Fatal("README starts no node")
 	}
-	// The reader has two engines already, and pauses after starting the node. The variables move the default ports to free ones.
+	// The README assumes that the reader has two engines already, and pauses after starting the
+	// node. The variables move the default ports to free ones.
 	got := runScript(t, withFreePorts(t, `await() { until curl -sf -o /dev/null 127.0.0.1:$1; do kill -0 $!; sleep 0.2; done; }
 		for port in 8000 8001; do
 			bin/kvca simulate-engine --listen 127.0.0.1:$port &

@@ -240,7 +240,7 @@ func TestManualIndexLinksEveryPage(t *testing.T) {
 	}
 }
 
-// To get below a bound, leave out subjects. Don't compress sentences.
+// To meet a limit, leave out topics. Don't compress sentences.
 func TestManualIsShort(t *testing.T) {
 	const maxTotalWords, maxMedianWords = 55_000, 1_000
 	var counts []int
@@ -262,7 +262,8 @@ func TestManualIsShort(t *testing.T) {
 
 func TestManualListsDependencies(t *testing.T) {
 	page := readPage(t, repository+"docs/dev/development.md")
-	// Indirect requirements end in a comment. Submodules go by their first two elements.
+	// Indirect requirements end in a comment. Submodules are identified by their first two path
+	// elements.
 	direct := regexp.MustCompile(`(?m)^\t(?:github.com/)?([^/\s]+/(?:x/)?[^/\s]+)\S* v\S+$`).FindAllStringSubmatch(readPage(t, repository+"go.mod"), -1)
 	if len(direct) == 0 {
 		t.Fatal("found no dependencies")
@@ -286,7 +287,8 @@ func TestManualHasTheRunbookOfEachAlert(t *testing.T) {
 	}
 }
 
-// That covers the program's messages, the alerts, both dashboards, the examples in deploy, and the comments of code and scripts.
+// The test covers links in the program's messages, the alerts, both dashboards, the examples in
+// deploy, and the comments of code and scripts.
 func TestManualHasEachPageThatAnotherFileNames(t *testing.T) {
 	longtest.SkipIfShort(t)
 	longtest.SkipIfRaced(t)

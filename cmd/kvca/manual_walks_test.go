@@ -40,7 +40,8 @@ func withFreePorts(t *testing.T, script string) string {
 	})
 }
 
-// runScript runs bash in a folder where bin/kvca is this program, and returns its standard output.
+// runScript runs bash in a directory where bin/kvca is this program, and returns its standard
+// output.
 func runScript(t *testing.T, script string) string {
 	folder := t.TempDir()
 	self, err := os.Executable()
@@ -60,7 +61,7 @@ func runScript(t *testing.T, script string) string {
 		t.Fatal(err)
 	}
 	if err := shell.Wait(); err != nil || strings.Contains(errs.String(), "DATA RACE") {
-		syscall.Kill(-shell.Process.Pid, syscall.SIGKILL) // the nodes that the script has left
+		syscall.Kill(-shell.Process.Pid, syscall.SIGKILL) // stop the nodes that the script has left running
 		t.Fatalf("%v:\n%s%s", err, &out, &errs)
 	}
 	return out.String()

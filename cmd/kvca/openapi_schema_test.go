@@ -40,8 +40,8 @@ type content struct {
 	} `yaml:"content"` // by media type
 }
 
-// schema is a JSON Schema. Unlike there, an object may have no other members than its properties
-// unless it has additionalProperties.
+// schema is a JSON Schema, but stricter: an object may have only the listed properties, unless it
+// has additionalProperties.
 type schema struct {
 	Ref        string             `yaml:"$ref"`
 	Type       any                `yaml:"type"` // a name, a list of names, or nil for any value
@@ -78,7 +78,7 @@ func (api *openAPI) operations() map[string]*operation {
 	return all
 }
 
-// check reports where decoded JSON departs from s. It marks the schemas that it uses as seen.
+// check reports where decoded JSON violates s. It marks the schemas that it uses as seen.
 func (api *openAPI) check(t *testing.T, where string, s *schema, value any) {
 	t.Helper()
 	if s == nil {

@@ -28,7 +28,7 @@ import (
 	"kvca/router/plan"
 )
 
-// adminAnswer is an answer of a node's admin API.
+// adminAnswer is a response of a node's admin API.
 type adminAnswer struct {
 	status    int
 	mediaType string
@@ -59,7 +59,8 @@ var (
 	pathWildcard = regexp.MustCompile(`\{[\w.]+\}`)
 )
 
-// A ServeMux can't list its routes, so a node is asked for every path that the source or the file names.
+// A ServeMux can't list its routes, so the test requests every path that occurs in the source or in
+// the OpenAPI file.
 func TestOpenAPIHasTheRoutesOfTheAdminAPI(t *testing.T) {
 	longtest.SkipIfShort(t)
 	documented := make(map[string]bool)
@@ -177,8 +178,8 @@ func adminCalls(url string) []adminCall {
 	}
 }
 
-// filledAnswers are the Go types of answers, by schema name. Filled, they show the members that a node
-// gives only in rare states.
+// filledAnswers maps schema names to the Go types of responses. With all their fields filled in,
+// the types show the fields that a node returns only in rare states.
 var filledAnswers = map[string]reflect.Type{
 	"Status":         reflect.TypeFor[clusterstatus.Status](),
 	"Backend":        reflect.TypeFor[backend.Status](),
@@ -198,7 +199,7 @@ var filledAnswers = map[string]reflect.Type{
 	}](),
 }
 
-func TestOpenAPIHasTheMembersOfAnswers(t *testing.T) {
+func TestOpenAPIHasTheFieldsOfResponses(t *testing.T) {
 	longtest.SkipIfShort(t)
 	api := readOpenAPI(t)
 	operations := api.operations()
@@ -247,7 +248,8 @@ func collectAnswers(t *testing.T, use func(adminCall, adminAnswer)) {
 	ask(run(t, nil), adminCall{"GET /readiness", "", "", 503})
 }
 
-// awaitModelTraffic waits until the second of the first request is over, so that /live lists its model.
+// awaitModelTraffic waits until the second in which the first request ran is over, so that /live
+// lists its model.
 func awaitModelTraffic(t *testing.T, n *running) {
 	t.Helper()
 	for end := time.Now().Add(waitLimit); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
@@ -258,7 +260,7 @@ func awaitModelTraffic(t *testing.T, n *running) {
 	t.Fatal("/live does not list the model")
 }
 
-// liveWithSilentPeer returns the decoded answer of /live at a node whose peer does not answer.
+// liveWithSilentPeer returns the decoded response of /live at a node whose peer does not respond.
 func liveWithSilentPeer(t *testing.T) any {
 	t.Helper()
 	history := dashboard.NewHistory(dashboard.HistoryConfig{
@@ -282,7 +284,7 @@ func failingEngine(t *testing.T) string {
 	return server.URL
 }
 
-// checkCall checks an answer's status, media type and members, and the body of an accepted request.
+// checkCall checks a response's status, media type and fields, and the body of an accepted request.
 func (api *openAPI) checkCall(t *testing.T, o *operation, call adminCall, a adminAnswer) {
 	t.Helper()
 	where := call.operation + " " + strconv.Itoa(a.status)
@@ -308,7 +310,7 @@ func decodeAny(t *testing.T, text []byte) (value any) {
 	return value
 }
 
-// filledJSON returns the decoded JSON of a value without an empty field.
+// filledJSON returns the decoded JSON of a value of the type, with every field set.
 func filledJSON(t *testing.T, goType reflect.Type) any {
 	t.Helper()
 	value := reflect.New(goType)

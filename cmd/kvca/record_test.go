@@ -98,12 +98,13 @@ func TestARecordingHasAllNodesAndNoSecrets(t *testing.T) {
 	}
 }
 
-// fullDisk takes nothing.
+// fullDisk fails every write with ENOSPC.
 type fullDisk struct{}
 
 func (fullDisk) Write([]byte) (int, error) { return 0, syscall.ENOSPC }
 
-// recordUnderLoad records a node that refuses most requests, until it has refused some. It returns what record said.
+// recordUnderLoad records a node that rejects most requests, until it has rejected some. It returns
+// the messages that kvca record printed.
 func recordUnderLoad(t *testing.T, out io.Writer) (string, error) {
 	slow := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)
@@ -201,7 +202,7 @@ func TestAKilledRecordingOpensWithoutItsLastTwoMinutes(t *testing.T) {
 	}
 }
 
-func TestARecordingOnAFullDiskClaimsNothing(t *testing.T) {
+func TestRecordingOnAFullDiskReportsNoSuccess(t *testing.T) {
 	longtest.SkipIfShort(t)
 	if notes, err := recordUnderLoad(t, fullDisk{}); !errors.Is(err, syscall.ENOSPC) || strings.Contains(notes, "recorded") {
 		t.Errorf("error %v, %s", err, notes)

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestRoutersStartLines(t *testing.T) {
+func TestCommandLinesOfOtherRoutersAreTranslated(t *testing.T) {
 	for line, c := range map[string]struct {
 		code  int
 		words []string
@@ -39,7 +39,8 @@ func TestRoutersStartLines(t *testing.T) {
 	}
 }
 
-// The file is the usage of vllm-router 0.2.0. Part G of the end-to-end check compares it with the program's own.
+// The file has the usage text of vllm-router 0.2.0. Part G of the end-to-end check compares it with
+// the real program's.
 func TestEachFlagOfVLLMRouterWorksOrGetsAdvice(t *testing.T) {
 	usage, err := os.ReadFile("testdata/vllm-router-help.txt")
 	flags := regexp.MustCompile(`\[(--[a-z-]+)(?: \{(.*)\}| \[?([A-Z_]+))?`).FindAllStringSubmatch(string(usage), -1)

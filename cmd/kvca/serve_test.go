@@ -15,7 +15,7 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// TestSignalDrainsTheProcess runs the subcommand as it is, signal included.
+// TestSignalDrainsTheProcess runs the real subcommand, including its signal handling.
 func TestSignalDrainsTheProcess(t *testing.T) {
 	t.Setenv("KVCA_LOG_FORMAT", "json")
 	logs, w := io.Pipe()
@@ -51,7 +51,7 @@ func TestSignalDrainsTheProcess(t *testing.T) {
 	}
 }
 
-func TestServeWithFaultsStartsNothing(t *testing.T) {
+func TestServeWithInvalidSettingsStartsNothing(t *testing.T) {
 	_, errs, code := kvca(t, "", "serve", "--listen", "8080", "--ttl", "soon")
 	if code != 1 || errs != "kvca: --listen: \"8080\" is not an address: want HOST:PORT, such as 127.0.0.1:8080, or :8080 for every interface\n"+
 		"kvca: --ttl: \"soon\" is not a duration: want one such as 500ms, 60s, 10m or 1d, or a number of seconds\n" {

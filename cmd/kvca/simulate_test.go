@@ -22,7 +22,7 @@ import (
 	"kvca/router/fleet"
 )
 
-// fewRequests is a Mooncake trace: two requests that begin alike, and a third.
+// fewRequests is a Mooncake trace: two requests with a common prefix, and a third.
 const fewRequests = `{"timestamp": 0, "input_length": 1500, "output_length": 5, "hash_ids": [0, 1, 2]}
 {"timestamp": 3000, "input_length": 1600, "output_length": 5, "hash_ids": [0, 1, 3, 4]}
 {"timestamp": 6000, "input_length": 700, "output_length": 5, "hash_ids": [5, 6]}
@@ -72,7 +72,7 @@ func TestSimulatePrintsOneObjectForEachPolicy(t *testing.T) {
 	}
 }
 
-func TestSimulateHoldsAgentsByDefaultUnlessTheirClientsMayLeave(t *testing.T) {
+func TestSimulateQueuesAgentsByDefaultUnlessTheirClientsMayTimeOut(t *testing.T) {
 	longtest.SkipIfShort(t)
 	overload := strings.Fields("--trace ../../bench/sim/trace/testdata/agent_sessions.jsonl.gz --limit 1000 --sessions 10 --max-think 5s --backends 1")
 	for flags, wantHeld := range map[string]bool{
@@ -152,7 +152,7 @@ func TestSimulateSessionsBoundsConcurrentRollouts(t *testing.T) {
 	}
 }
 
-func TestFaultsOfASimulationComeTogether(t *testing.T) {
+func TestSimulateReportsAllInvalidFlagsTogether(t *testing.T) {
 	_, errs, code := kvca(t, "", "simulate", "--workload", "nothing", "--policy", "fastest", "--nodes", "0", "--backends", "0",
 		"--profile", "9b", "--speed", "0", "--delay", "-1s", "--sharing", "all", "--sessions", "5", "--limit", "-1", "--max-think", "-1s",
 		"--add-backends", "-1", "--add-after", "-1s")
@@ -184,7 +184,7 @@ func TestPlanAndSimulateSayWhatTheyAssume(t *testing.T) {
 	}
 }
 
-func TestLongTurnsPlayWhereTheCacheHoldsThem(t *testing.T) {
+func TestLongTurnsAreReplayedOnlyIfTheyFitTheCache(t *testing.T) {
 	var lines strings.Builder
 	for _, tokens := range []int{6400, 192_000, 640_000} {
 		fmt.Fprintf(&lines, `{"s":"a","t":0,"in":%d,"out":10,"m":"m","h":[[1,%d]]}`+"\n", tokens, tokens/64)
@@ -227,7 +227,7 @@ func TestPlanAndSimulateTakeBatchSpeeds(t *testing.T) {
 	}
 }
 
-func TestPlanAndSimulatePlayTheChosenTime(t *testing.T) {
+func TestPlanAndSimulateReplayTheChosenPeriod(t *testing.T) {
 	file := simtest.WriteFile(t, "trace.jsonl", fewRequests)
 	if r := simulateOnce(t, "--trace", file, "--from", "1s"); r.Requests != 2 {
 		t.Errorf("%d requests from 1s on", r.Requests)
@@ -246,7 +246,7 @@ func TestPlanAndSimulatePlayTheChosenTime(t *testing.T) {
 func TestSimulateWarnsOfAPoorMatchBesideItsFigures(t *testing.T) {
 	longtest.SkipIfShort(t)
 	var lines strings.Builder
-	for i := range 40 { // the engine claims to have cached what no prompt before had
+	for i := range 40 { // the engine reports cache hits that no earlier prompt can explain
 		fmt.Fprintf(&lines, `{"timestamp":%d,"input_length":1280,"output_length":20,"kvca_version":1,"model":"m","units":[[%d,10]],"cached_length":640,`+
 			`"ttft_ms":100,"duration_ms":300,"fleet":{"engines":1,"gpu_tokens":9000}}`+"\n", 60_000*i, 100*i+1)
 	}
@@ -287,7 +287,7 @@ func TestSimulateTakesMaxActive(t *testing.T) {
 	}
 }
 
-func TestSimulateNamesTheTierThatItPlays(t *testing.T) {
+func TestSimulateReportsItsCPUOffloading(t *testing.T) {
 	out, errs, _ := kvca(t, "", "simulate", "--workload", "long-answers", "--limit", "5", "--cache-tokens", "100000", "--cpu-tier", "2")
 	if !strings.Contains(strings.Join(strings.Fields(out), " "), "200000 tokens in host memory") {
 		t.Errorf("the backends have no tier:\n%s%s", out, errs)

@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// fakeAdminAPI is a node's admin API that has one answer.
+// fakeAdminAPI starts an admin API that gives the same response to every request.
 func fakeAdminAPI(t *testing.T, status int, text string) string {
 	t.Helper()
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -96,7 +96,7 @@ func TestNodeThatIsNotThere(t *testing.T) {
 	}
 }
 
-func TestToolsReadTheNode(t *testing.T) {
+func TestCommandsQueryARunningNode(t *testing.T) {
 	r := run(t, simulated)
 	r.Chat(t, conversation(4000, false))
 	out, errs, code := kvca(t, conversation(4000, true), "explain", "--admin", r.AdminURL())

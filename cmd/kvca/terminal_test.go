@@ -19,14 +19,14 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// hostile clears the screen, names the window, forges a row of a table, turns the
-// direction of writing, and has the one-byte form of an escape sequence.
+// hostile is a name that clears the screen, sets the window title, forges a table row, reverses the
+// text direction, and contains the one-byte form of an escape sequence.
 const hostile = "m\x1b[2J\x1b]0;title\x07\ngpu-9\tforged\r\u202e\u009b2J\x7f"
 
-// commands are characters that no answer may bring to a terminal.
+// commands are control characters that no response may bring to a terminal.
 const commands = "\x1b\x07\r\u202e\u009b\x7f"
 
-func TestJSONLogAndFaultsBringNoCommandsToATerminal(t *testing.T) {
+func TestJSONLogAndErrorsEscapeControlCharacters(t *testing.T) {
 	var out bytes.Buffer
 	config.NewLogger(&out, "json", slog.LevelInfo).Info("refused", "model", hostile)
 	var line struct{ Model string }
@@ -43,7 +43,7 @@ func TestJSONLogAndFaultsBringNoCommandsToATerminal(t *testing.T) {
 	}
 }
 
-// hostileNode answers everything with names that hold commands to a terminal.
+// hostileNode starts a fake node whose responses all contain names with terminal control sequences.
 func hostileNode(t *testing.T, status int) string {
 	t.Helper()
 	text, err := json.Marshal(hostile)
@@ -67,7 +67,7 @@ func hostileNode(t *testing.T, status int) string {
 	return s.URL
 }
 
-func TestAnswersOfNodesCommandNoTerminal(t *testing.T) {
+func TestControlCharactersFromNodesNeverReachTheTerminal(t *testing.T) {
 	good, bad := hostileNode(t, http.StatusOK), hostileNode(t, http.StatusTeapot)
 	for _, args := range [][]string{
 		{"status", "--admin", good, "--details"},

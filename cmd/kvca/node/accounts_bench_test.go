@@ -21,8 +21,9 @@ import (
 
 const benchTenants, benchModels = 5000, 10
 
-// BenchmarkManyTenants has each of 5,000 tenants with limits stream from each of ten models. It fails if a
-// scrape, compressed as for Prometheus, or a status then takes 0.3 s of CPU.
+// BenchmarkManyTenants sends a streaming request from each of 5,000 tenants with limits to each of
+// ten models. It fails if a status, or a scrape that is compressed as for Prometheus, then takes
+// 0.3 s of CPU.
 func BenchmarkManyTenants(b *testing.B) {
 	n := startWithManyTenants(b)
 	for i := range benchTenants * benchModels {

@@ -12,12 +12,13 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// backlogOnEachNode has more clients than the engines have memory for.
+// backlogOnEachNode has more clients than the engines' KV caches can hold.
 var backlogOnEachNode = workload{engines: 2, teams: []team{
 	{name: "batch", class: 5, clients: 48, prompt: tokenRange{1500, 2500}, answer: tokenRange{5, 10}, keepsNode: true},
 }}
 
-// findScheduler returns the index of the node that has admitted most waiters. All nodes must have some.
+// findScheduler returns the index of the node that has admitted the most queued requests. It fails
+// the test if some node has had no queued request.
 func (c *loadedCluster) findScheduler(t *testing.T) (index int) {
 	most := 0.0
 	for i, n := range c.nodes {
@@ -33,7 +34,8 @@ func (c *loadedCluster) findScheduler(t *testing.T) (index int) {
 
 const noNode = -1
 
-// expectAnswersAtNodes wants a third of an even share for each node's clients, except for one node's.
+// expectAnswersAtNodes checks that each node's clients get over a third of an even share of the
+// responses. It skips the node with the index except.
 func (c *loadedCluster) expectAnswersAtNodes(t *testing.T, when string, except int) {
 	t.Helper()
 	all := c.watch(15 * time.Second).answers()
@@ -78,18 +80,18 @@ func (c *loadedCluster) loseScheduler(t *testing.T, fault string) {
 		hosts.clients.Host.Kill()
 		hosts.engines.Host.Kill()
 		killed = scheduler
-	case "pause": // not towards the engines: its goroutines run on, and would begin dials that time out
+	case "pause": // not towards the engines: the node's goroutines keep running, and their dials would time out
 		hosts.Host.Pause()
 		hosts.clients.Host.Pause()
 		repair = func() {
 			hosts.Host.Resume()
 			hosts.clients.Host.Resume()
 		}
-	case "cut": // from its peers
+	case "cut": // disconnected from its peers
 		c.network.Partition([]string{hosts.Host.Name()})
 		repair = c.network.Heal
 	}
-	time.Sleep(5 * time.Second) // the requests that were running end
+	time.Sleep(5 * time.Second) // let the running requests end
 	c.expectAnswersAtNodes(t, "without the scheduler", scheduler)
 	repair()
 	c.expectAnswersAtNodes(t, "afterwards", killed)
@@ -105,7 +107,7 @@ func TestNodesWithDifferentMaxActiveStarveNone(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		c.restartNode(t, 1, "auto")
 		c.reloadNode(t, 0, "auto")
-		time.Sleep(10 * time.Second) // new waiters reach the front
+		time.Sleep(10 * time.Second) // let new requests reach the front of the queue
 		c.expectAnswersAtNodes(t, "two nodes have changed to auto", noNode)
 	})
 }
@@ -125,7 +127,7 @@ func TestStudyRollingChangeOfMaxActiveStarvesNoNode(t *testing.T) {
 				for _, value := range values[1:] {
 					for _, i := range []int{1, 0, 2} { // the oldest node is neither first nor last
 						change(c, t, i, value)
-						time.Sleep(10 * time.Second) // new waiters reach the front
+						time.Sleep(10 * time.Second) // let new requests reach the front of the queue
 						c.expectAnswersAtNodes(t, c.nodes[i].Name()+" has changed to "+value, noNode)
 					}
 					c.expectMaxActive(t, value)
@@ -160,7 +162,7 @@ func (c *loadedCluster) expectMaxActive(t *testing.T, want string) {
 	}
 }
 
-// countingTransport counts the queue's messages about single requests.
+// countingTransport counts the queue's messages about individual requests.
 type countingTransport struct {
 	*limits.QueueTransport
 	sent *atomic.Int64

@@ -22,7 +22,8 @@ var (
 	longPrompt  = tokenRange{6000, 10_000}
 )
 
-// usualWorkloads are those on which a second judgment of room would cost most.
+// usualWorkloads are the workloads that would lose the most if capacity were checked a second time,
+// after the scheduler has admitted a request.
 var usualWorkloads = []workload{
 	{name: "documents", engines: 4, teams: []team{chatTeam, {name: "batch", class: 9, clients: 120, prompt: shortPrompt, documents: 8}}},
 	{name: "adapter", engines: 2, teams: shortAndLong(80, 4, "adapter")},
@@ -49,7 +50,7 @@ func TestThreeNodesCountEachAdmissionAndWaitOnce(t *testing.T) {
 
 func TestStudyThreeNodesAdmitABacklogAsOneDoes(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
-	const seeds uint64 = 3 // Go's scheduler moves the ratio of a single one by up to 4 %
+	const seeds uint64 = 3 // Go's scheduler changes the ratio of a single seed by up to 4 %
 	workloads := usualWorkloads
 	if *allLoads {
 		workloads = append(workloads, furtherWorkloads...)
@@ -78,7 +79,7 @@ func expectAtLeast(t *testing.T, what string, got, least float64) {
 	}
 }
 
-// playBacklog checks what must hold in every run, and returns the replies.
+// playBacklog runs the workload, checks what must hold in every run, and returns the replies.
 func (w workload) playBacklog(t *testing.T, nodes int, seed uint64, duration time.Duration) (all replies) {
 	t.Run(fmt.Sprintf("nodes=%d,seed=%d", nodes, seed), func(t *testing.T) {
 		inVirtualCluster(t, func(t *testing.T, v virtualCluster) {

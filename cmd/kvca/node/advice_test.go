@@ -28,8 +28,9 @@ var (
 	largeBatch = clientGroup{key: "batch", clients: 100, prompt: 6000, answer: 200}
 )
 
-// followAdvice waits for a finding whose text has some words, and calls follow. The finding must then end and stay away, while
-// requests are answered, and no larger share of them fails than before.
+// followAdvice waits for a finding whose text contains words, and calls follow to apply its advice.
+// The finding must then end and not come back. Requests must still be served, and no larger share
+// of them may fail than before.
 func (f *operatedFleet) followAdvice(kind, words string, follow func()) {
 	f.Helper()
 	f.awaitFinding(kind, true)
@@ -37,7 +38,7 @@ func (f *operatedFleet) followAdvice(kind, words string, follow func()) {
 	answeredBefore, failedBefore := f.answered.Swap(0), f.failed.Swap(0)
 	follow()
 	f.awaitFinding(kind, false)
-	time.Sleep(40 * time.Second) // beyond the shorter wait of the queue
+	time.Sleep(40 * time.Second) // longer than the queue's shorter timeout
 	answered, failed := f.answered.Load(), f.failed.Load()
 	f.Logf("%d answered and %d failed before; %d and %d since", answeredBefore, failedBefore, answered, failed)
 	if again := f.finding(kind); again != "" || answered == 0 || failed*max(answeredBefore, 1) > failedBefore*answered {
@@ -55,7 +56,7 @@ func (f *operatedFleet) awaitFinding(kind string, present bool) {
 	}
 }
 
-// editing returns the advice to replace the settings.
+// editing returns a function that replaces the nodes' settings, for use with followAdvice.
 func (f *operatedFleet) editing(settings string) func() { return func() { f.edit(settings) } }
 
 func fewSlots(slots int) engine.Profile {
@@ -90,7 +91,7 @@ func TestAdviceOnAnAliasAmongATenantsModelsEndsItsFinding(t *testing.T) {
 		f.writeKeys("chat, models: [gpt]")
 		f.start(oneEngine + withKeys + "alias: [gpt=sim]")
 		f.keepSending(fewChats)
-		time.Sleep(10 * time.Second) // in which all chats are refused
+		time.Sleep(10 * time.Second) // during this time, all chats are rejected
 		f.followAdvice("unknown_model", `the alias "gpt"`, func() { f.writeKeys("chat, models: [sim]") })
 	})
 }
@@ -133,7 +134,7 @@ func TestAdviceOnUnfairQueueLosesNoRequest(t *testing.T) {
 	}
 }
 
-// adviceUnderLoad has the findings that take many requests.
+// adviceUnderLoad has the findings that need many requests to appear.
 var adviceUnderLoad = map[string]func(*operatedFleet){
 	"slow_tokens": func(f *operatedFleet) {
 		f.startChatsBesideBatch("")
@@ -213,7 +214,7 @@ func (f *operatedFleet) startChatsBesideBatch(settings string) {
 	f.keepSending(largeBatch)
 }
 
-// startUnequalEngines gives e2 so many times the speed of e1.
+// startUnequalEngines starts two engines, of which e2 is faster than e1 by the factor speed.
 func (f *operatedFleet) startUnequalEngines(speed float64, settings string) {
 	f.addEngines(engine.Profile8B, "e1")
 	f.serve("e2", f.newEngine(engine.ServerConfig{Speedup: speed}))
@@ -221,7 +222,8 @@ func (f *operatedFleet) startUnequalEngines(speed float64, settings string) {
 	f.keepSending(busyChats)
 }
 
-// refusingBeyond answers as an engine with a full queue while so many requests run.
+// refusingBeyond rejects requests, like an engine with a full queue, while most requests are
+// running.
 func refusingBeyond(most int64, next http.Handler) http.HandlerFunc {
 	var running atomic.Int64
 	return func(w http.ResponseWriter, r *http.Request) {

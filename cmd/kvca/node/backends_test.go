@@ -14,7 +14,8 @@ import (
 	"kvca/proxy/backend/discovery"
 )
 
-// localFields are the fields of backend.Config that must not pass between nodes. The last two are no settings.
+// localFields are the fields of backend.Config that must not be shared between nodes. The last two
+// are state, not settings.
 var localFields = []string{"APIKey", "APIKeyFile", "APIKeyHeader", "AdminKey", "AdminKeyFile", "CAFile", "ClientCertFile", "ClientKeyFile", "Instance", "Draining", "PodNotReady"}
 
 // configsWithOneField returns a configuration for each field, by its name. Only that field is set.
@@ -37,7 +38,7 @@ func configsWithOneField() map[string]backend.Config {
 	return configs
 }
 
-// throughJSON returns what a receiver makes of a value.
+// throughJSON returns a value as a receiver would decode it from JSON.
 func throughJSON[T any](t *testing.T, value any) (received T) {
 	text, err := json.Marshal(value)
 	if err == nil {

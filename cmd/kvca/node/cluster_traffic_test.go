@@ -89,7 +89,8 @@ func TestCountsOfAStoppedNodeLeaveTheCacheAccount(t *testing.T) {
 	})
 }
 
-// cacheAt returns the answer of GET /cache without its steps. Those and status must have the same sums.
+// cacheAt returns the response of GET /cache without its time series. It checks that the series and
+// status have the same sums.
 func cacheAt(t *testing.T, n *configured) (cache accounting.CacheOverview) {
 	t.Helper()
 	var status clusterstatus.Status

@@ -16,7 +16,7 @@ var (
 // waiting returns the number of requests in the latest node's queue.
 func (f *operatedFleet) waiting() int64 { return f.statusOf(f.nodes[len(f.nodes)-1]).Queue.Waiting }
 
-func TestScriptYieldsBesideChatsAndIsNeverRejected(t *testing.T) {
+func TestScriptYieldsToChatsAndIsNeverRejected(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inOperatedFleet(t, func(f *operatedFleet) {
 		f.addEngines(engine.Profile70B, "e1")

@@ -17,7 +17,7 @@ import (
 	"kvca/proxy/tenant"
 )
 
-// notPolled are the settings that name a file, and that TestEachSettingsFileIsFollowed leaves out, with the reason.
+// notPolled lists the file settings that TestEachSettingsFileIsFollowed skips, with the reason.
 var notPolled = map[string]string{
 	"state-dir":     "the node writes it, and reads it only at the start",
 	"hash-key-file": "read at the start: another key would void every block hash",
@@ -25,10 +25,11 @@ var notPolled = map[string]string{
 	"access-log":    "it is written, and SIGHUP reopens it",
 }
 
-// followedSetting is a setting whose file a node follows. shownAs is what status calls that file when it is invalid.
+// followedSetting is a setting whose file a node watches for changes. shownAs is the name that
+// status uses for that file when it is invalid.
 type followedSetting struct{ content, shownAs string }
 
-// followedSettings has a valid file for each flag and each key of a backend that names one.
+// followedSettings returns a valid file for each flag and each backend key that takes a file.
 func followedSettings(t *testing.T) map[string]followedSetting {
 	authority := simtest.NewAuthority(t, "all")
 	cert, key := authority.Issue(t, "kvca")
@@ -59,7 +60,8 @@ func followedSettings(t *testing.T) map[string]followedSetting {
 	return settings
 }
 
-// settingsThatNameAFile goes by the names and the placeholders of all flags and all keys of a backend.
+// settingsThatNameAFile finds the flags and backend keys that take a file, by their names and
+// placeholders.
 func settingsThatNameAFile() (names []string) {
 	namesFile := regexp.MustCompile(`[-_](file|dir|path)\b|\b(FILE|DIR)\b`)
 	for _, o := range config.Options() {
@@ -83,7 +85,8 @@ func TestEachSettingThatNamesAFileIsFollowedOrDeclared(t *testing.T) {
 	}
 }
 
-// A node that refuses a damaged file, and then takes the repaired one, reads it while it runs. Each owner's tests show what a change does.
+// If a node rejects a damaged file and then accepts the repaired one, it must be reading the file
+// while it runs. The tests of the package that uses a file show what a change does.
 func TestEachSettingsFileIsFollowed(t *testing.T) {
 	inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
 		settings, paths := followedSettings(t), make(map[string]string)
@@ -112,7 +115,8 @@ func TestEachSettingsFileIsFollowed(t *testing.T) {
 	})
 }
 
-// runUnreachable runs the node a until the test ends, without a call to it: its listeners want client certificates.
+// runUnreachable runs the node a until the test ends. The test can't call the node, because its
+// listeners require client certificates.
 func runUnreachable(t *testing.T, v virtualCluster, settings string) *Node {
 	n, err := nodetest.Open(NewOn, v.network.Host("a"), simtest.WriteFile(t, "kvca.yaml", v.file("a", settings)), nil, nil)
 	if err != nil {
@@ -129,7 +133,7 @@ func runUnreachable(t *testing.T, v virtualCluster, settings string) *Node {
 	return n
 }
 
-func TestHangupReadsABackendsKeyAtOnce(t *testing.T) {
+func TestSIGHUPReloadsABackendsKeyAtOnce(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
 		f.addEngines(slowProfile, "e1")
 		f.variables["key"] = simtest.WriteFile(f.T, "engine.key", "old")

@@ -30,13 +30,13 @@ type followed struct {
 	name string
 	file string
 	run  func(context.Context)
-	// inForce says what counts of the file, as text that can be compared.
+	// inForce returns the file's active content, as text that can be compared.
 	inForce func() string
 }
 
-// Whatever becomes of a file that is followed, what it said last stays in force, and one
-// line at ERROR says so.
-func TestDamagedFilesLeaveInForceWhatTheyHeld(t *testing.T) {
+// Whatever happens to a watched file, its last valid content stays active, and the node logs one
+// line at ERROR.
+func TestDamagedFileKeepsItsLastValidContentActive(t *testing.T) {
 	longtest.SkipIfShort(t)
 	damages := []struct {
 		name string
@@ -126,7 +126,7 @@ func openFollowedFiles(t *testing.T, log io.Writer) []followed {
 	block, _ := pem.Decode([]byte(contentOf(t, otherCert)))
 	peer, err := x509.ParseCertificate(block.Bytes)
 	check(err)
-	// Half of it ends within the second authority.
+	// With three certificates, the first half of the file ends inside the second one.
 	overwrite(t, ca, contentOf(t, ca)+contentOf(t, otherCA)+contentOf(t, ca))
 	for name, file := range map[string]string{"cluster certificate": cert, "cluster key": key, "cluster authorities": ca} {
 		certs, err := secret.Certificates(filewatch.New(secret.MaxFileBytes, cert, key, ca), logger)

@@ -33,7 +33,7 @@ func TestRequestsOverAConcurrencyLimitWaitOnAllNodes(t *testing.T) {
 	}
 }
 
-func TestPersonsTakeTurnsAtTheirTenantsLimit(t *testing.T) {
+func TestUsersShareTheirTenantsLimitInTurn(t *testing.T) {
 	inTeamCluster(t, "limits: {concurrent: 2}", "", func(t *testing.T, c *teamCluster) {
 		flood := c.begin("f", 36, ann)
 		wantFailures(t, "both", append(c.begin("x", 3, bob)(), flood()...), 0, "", "")
@@ -96,7 +96,7 @@ func TestAnAgentThatWaitsForItsLimitLeavesTheCacheToOthers(t *testing.T) {
 		}
 		f.clients.Go(func() { askLarge("team", 1, 1000) })
 		time.Sleep(5 * time.Second)
-		f.clients.Go(func() { askLarge("dev", 2, 10) }) // waits for the cache, and meanwhile loses its turn at the limit
+		f.clients.Go(func() { askLarge("dev", 2, 10) }) // queued by session admission; meanwhile the next request takes the tenant's concurrency slot
 		time.Sleep(5 * time.Second)
 		f.clients.Go(func() { f.ask(clientGroup{key: "dev", prompt: 50, answer: 15_000, stream: true}, 3, 0) })
 		time.Sleep(3 * time.Minute)

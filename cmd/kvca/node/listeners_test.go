@@ -28,7 +28,7 @@ import (
 	"kvca/proxy/tenant"
 )
 
-// secured are the files of a node that is protected, and who may ask it.
+// secured has the files of a protected node, and the credentials and the client to call it.
 type secured struct {
 	cert, key, token, keys string
 	tenantKey              string
@@ -70,8 +70,8 @@ func newSecured(t *testing.T) *secured {
 	return s
 }
 
-// ask sends a request with an Authorization header, "" for none, and returns the
-// status and the text of the answer.
+// ask sends a request with a bearer token, or without one if bearer is "". It returns the status
+// and the body of the response.
 func (s *secured) ask(t *testing.T, method, url, bearer, body string) (int, string) {
 	t.Helper()
 	r, err := http.NewRequestWithContext(t.Context(), method, url, strings.NewReader(body))
@@ -93,7 +93,7 @@ func (s *secured) ask(t *testing.T, method, url, bearer, body string) (int, stri
 	return answer.StatusCode, string(text)
 }
 
-// runSecured starts a node with all that protects one.
+// runSecured starts a node with all its protections turned on.
 func runSecured(t *testing.T, more map[string][]string) (*running, *secured) {
 	t.Helper()
 	s := newSecured(t)
@@ -109,7 +109,7 @@ func runSecured(t *testing.T, more map[string][]string) (*running, *secured) {
 
 const aChat = `{"model":"sim","max_tokens":1,"messages":[{"role":"user","content":"hi"}]}`
 
-func TestNobodyGetsInWithoutAKey(t *testing.T) {
+func TestRequestsWithoutAKeyAreRejected(t *testing.T) {
 	longtest.SkipIfShort(t)
 	r, s := runSecured(t, nil)
 	chat := r.ClientURL() + "/v1/chat/completions"
@@ -147,7 +147,7 @@ func TestATenantIsHeldToItsLimits(t *testing.T) {
 	longtest.SkipIfShort(t)
 	r, s := runSecured(t, nil)
 	refused := 0
-	for range 6 { // two a second saved up, and one each second
+	for range 6 { // more than the limit and its burst allow
 		status, text := s.ask(t, http.MethodPost, r.ClientURL()+"/v1/chat/completions", s.tenantKey, aChat)
 		if status == 429 && strings.Contains(text, "rate_limit_exceeded") {
 			refused++
@@ -192,8 +192,8 @@ func TestTheAdminAPIAsksForItsToken(t *testing.T) {
 	}
 }
 
-// What a client sends is its own, and what protects the node is the operator's:
-// neither is in any log, at its most talkative, nor in what the admin API shows.
+// Neither the clients' prompts nor the operator's secrets may appear in any log, even at the most
+// verbose level, or in the admin API's output.
 func TestSecretsAndPromptsAreNotLogged(t *testing.T) {
 	longtest.SkipIfShort(t)
 	accessLog := filepath.Join(t.TempDir(), "access.log")
@@ -243,7 +243,7 @@ func TestSecretsAndPromptsAreNotLogged(t *testing.T) {
 	}
 }
 
-func TestAnAdminAPIOnLoopbackAnswersUnderNamesOfThisHostOnly(t *testing.T) {
+func TestAdminAPIOnLoopbackAcceptsOnlyLocalHostNames(t *testing.T) {
 	r := run(t, nil)
 	for host, want := range map[string]int{
 		"127.0.0.1:8081": 200, "localhost": 200, "[::1]:8081": 200, "127.8.8.8:1": 200,
@@ -265,8 +265,8 @@ func TestAnAdminAPIOnLoopbackAnswersUnderNamesOfThisHostOnly(t *testing.T) {
 	}
 }
 
-// rawStatus sends the lines of a request as they are and returns the answer's status, 0
-// for none.
+// rawStatus sends the lines of a request verbatim, and returns the response's status, or 0 if there
+// is no response.
 func rawStatus(t *testing.T, address string, lines ...string) int {
 	t.Helper()
 	c, err := net.Dial("tcp", address)
@@ -288,8 +288,8 @@ func rawStatus(t *testing.T, address string, lines ...string) int {
 	return answer.StatusCode
 }
 
-// Load balancers send the address that they know as Host, or none in HTTP/1.0.
-func TestHealthChecksAreAnsweredByAnyName(t *testing.T) {
+// Load balancers send whatever address they know as Host, or no Host at all in HTTP/1.0.
+func TestHealthChecksAcceptAnyHostHeader(t *testing.T) {
 	r := run(t, map[string][]string{"trusted-listen": {"127.0.0.1:0"}})
 	for _, l := range r.listeners.all {
 		for _, path := range []string{"/readyz", "/healthz"} {
@@ -314,7 +314,7 @@ func TestHealthChecksAreAnsweredByAnyName(t *testing.T) {
 
 func TestHealthPathThatIsOpenedGoesToAnEngine(t *testing.T) {
 	engine := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.RawQuery != "" { // the gateway's own checks have none
+		if r.URL.RawQuery != "" { // the gateway's own health checks have no query
 			w.WriteHeader(http.StatusTeapot)
 		}
 		fmt.Fprint(w, `{"data":[{"id":"m"}]}`)
@@ -336,7 +336,7 @@ func TestHealthPathThatIsOpenedGoesToAnEngine(t *testing.T) {
 	}
 }
 
-// The node is assembled and not run yet, as while it reads large files and adds
+// The node is created but not running yet. That is its state while it reads large files and adds
 // thousands of backends.
 func TestHealthChecksAreAnsweredWhileTheNodeStarts(t *testing.T) {
 	longtest.SkipIfShort(t)
@@ -371,10 +371,10 @@ func TestHealthChecksAreAnsweredWhileTheNodeStarts(t *testing.T) {
 	}
 }
 
-// letsIn answers requests that a guard has let through.
+// letsIn handles the requests that a guard has let through.
 var letsIn = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "let in") })
 
-// serveAdminRequest sends a request through a guard and returns what it says.
+// serveAdminRequest sends a request through a guard, and returns the response's status and body.
 func serveAdminRequest(h http.Handler, request, from, host, token string) (int, string) {
 	method, path, _ := strings.Cut(request, " ")
 	r, w := httptest.NewRequest(method, path, nil), httptest.NewRecorder()
@@ -394,9 +394,9 @@ func TestAdminAPIWithoutATokenIsChangedFromItsHostOnly(t *testing.T) {
 		at                  http.Handler
 		request, from, host string
 		want                int
-		names               string // what a refusal names
+		names               string // what the error must mention
 	}{
-		// Another host may read status, and change nothing.
+		// Another host may read status, but can't change anything.
 		{network, "POST /backends", "10.0.0.9", "10.0.0.1:8081", 403, "--admin-token-file"},
 		{network, "DELETE /backends/a", "10.0.0.9", "10.0.0.1:8081", 403, "--admin-token-file"},
 		{network, "POST /backends/a/drain", "172.17.0.1", "localhost:8081", 403, "--admin-token-file"},
@@ -405,20 +405,21 @@ func TestAdminAPIWithoutATokenIsChangedFromItsHostOnly(t *testing.T) {
 		{network, "GET /cluster/status", "172.17.0.1", "localhost:8081", 200, ""},
 		{network, "POST /backends", "127.0.0.1", "localhost:8081", 200, ""},
 		{network, "GET /debug/pprof/profile", "127.0.0.1", "127.0.0.1:8081", 200, ""},
-		// A page that gives its own name this node's address is refused, also here.
+		// DNS rebinding: a web page whose own name resolves to this node is rejected, even from
+		// loopback.
 		{network, "POST /backends", "127.0.0.1", "rebound.example:8081", 403, "--admin-name"},
 		{network, "GET /cluster/status", "10.0.0.9", "rebound.example:8081", 403, "--admin-name"},
 		{network, "GET /cluster/status", "10.0.0.9", "gw-1.rebound.example", 403, "--admin-name"},
 		{loopback, "POST /backends", "127.0.0.1", "rebound.example:8081", 403, "--admin-name"},
 		{loopback, "GET /cluster/status", "127.0.0.1", "10.0.0.1:8081", 403, "--admin-name"},
-		// Names of the node, and those that it was told.
+		// The node's own names and the configured names are accepted.
 		{network, "GET /cluster/status", "10.0.0.9", "gw-1:8081", 200, ""},
 		{network, "GET /cluster/status", "10.0.0.9", "GW-1.lan.:8081", 200, ""},
 		{network, "GET /cluster/status", "10.0.0.9", "kvca-admin", 200, ""},
 		{loopback, "POST /backends", "127.0.0.1", "localhost", 200, ""},
 		{loopback, "POST /backends", "127.0.0.1", "[::1]:8081", 200, ""},
 		{loopback, "GET /cluster/status", "127.0.0.1", "", 200, ""},
-		// Prometheus asks by whatever name its targets have.
+		// Prometheus may scrape under any host name.
 		{network, "GET /metrics", "10.0.0.9", "kvca.monitoring.example", 200, ""},
 		{network, "POST /metrics", "10.0.0.9", "kvca.monitoring.example", 403, "--admin-token-file"},
 	} {
@@ -452,7 +453,7 @@ func TestAdminAPIWithoutATokenGivesOtherHostsOnlyStatus(t *testing.T) {
 	}
 }
 
-func TestAdminAPIWithoutATokenTakesAForwardedRequestForAnotherHosts(t *testing.T) {
+func TestAdminAPIWithoutATokenTreatsForwardedRequestsAsRemote(t *testing.T) {
 	h := guardByAddress(letsIn, standaloneSettings(t, nil), "0.0.0.0:8081")
 	header := func(name string) func(*http.Request) { return func(r *http.Request) { r.Header.Set(name, "x") } }
 	for sign, forward := range map[string]func(*http.Request){
@@ -474,8 +475,8 @@ func TestAdminAPIWithoutATokenTakesAForwardedRequestForAnotherHosts(t *testing.T
 	}
 }
 
-// A browser holds the name against the certificate, so a page can't take it over.
-func TestAdminAPIAnswersToTheNameOfItsCertificate(t *testing.T) {
+// A browser checks the host name against the certificate, so a web page can't rebind that name.
+func TestAdminAPIAcceptsTheHostNameOfItsCertificate(t *testing.T) {
 	h := guardByAddress(letsIn, standaloneSettings(t, nil), "0.0.0.0:8081")
 	for server, want := range map[string]int{"kvca.example.com": 200, "": 403, "other.example.com": 403} {
 		r, w := httptest.NewRequest(http.MethodGet, "/cluster/status", nil), httptest.NewRecorder()
@@ -486,7 +487,7 @@ func TestAdminAPIAnswersToTheNameOfItsCertificate(t *testing.T) {
 	}
 }
 
-func TestTokenForReadingChangesNothing(t *testing.T) {
+func TestReadOnlyTokenCannotChangeAnything(t *testing.T) {
 	const reading = "a token for Prometheus only"
 	n := &Node{log: slog.New(slog.DiscardHandler), settings: standaloneSettings(t, map[string][]string{
 		"admin-token-file": {simtest.WriteFile(t, "admin.token", adminSecret+"\n")}, "admin-read-token-file": {simtest.WriteFile(t, "read.token", reading+"\n")},

@@ -36,13 +36,14 @@ type team struct {
 	model          string // "" for sim
 	class, clients int
 	prompt         tokenRange
-	answer         tokenRange // 20 to 39 if it is zero
-	documents      int        // each prompt follows one of so many, of 6,000 tokens
+	answer         tokenRange // 20 to 39 if unset
+	documents      int        // the number of shared documents of 6,000 tokens; each prompt starts with one
 	followUps      int
 	pause          time.Duration
 	// keepsNode gives each client one node. Otherwise each request goes to a random one.
 	keepsNode bool
-	// namesSessions makes each conversation an agent's session from its first turn.
+	// namesSessions makes each conversation send a session ID from its first turn, as an agent
+	// does.
 	namesSessions bool
 }
 
@@ -65,7 +66,7 @@ func (m team) drawSession(dice *rand.Rand) (s load.Session) {
 	return s
 }
 
-// workload is some teams and their engines, of which only the first has the model "adapter".
+// workload is a set of teams and their engines. Only the first engine has the model "adapter".
 type workload struct {
 	name    string
 	engines int
@@ -79,13 +80,13 @@ var slowProfile = engine.Profile{
 	DecodeStep: 200 * time.Millisecond, PrefillStep: 200 * time.Millisecond, PerPromptToken: 100 * time.Microsecond,
 }
 
-// loadedCluster is whole nodes under a workload, in virtual time.
+// loadedCluster is a cluster of complete nodes under a workload, in virtual time.
 type loadedCluster struct {
 	virtualCluster
 	workload
 	nodes  []*configured
 	common string // the settings apart from max_active
-	// refused has the calls that fail, each as a host's name, a space and an address.
+	// refused has the dials that fail. Each key is a host's name, a space and an address.
 	refused sync.Map
 
 	mu      sync.Mutex
@@ -107,7 +108,8 @@ func (w workload) startCluster(t *testing.T, v virtualCluster, nodes int, maxAct
 	return c
 }
 
-// nodeHosts gives a node separate hosts towards its peers, its clients and its engines, so that a fault can hit some of them.
+// nodeHosts gives a node separate hosts for its peers, its clients and its engines, so that a fault
+// can affect only some of these connections.
 type nodeHosts struct {
 	simtest.NodeNetwork
 	clients, engines simtest.NodeNetwork
@@ -200,7 +202,8 @@ func (tt teamTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	return tt.Transport.RoundTrip(r)
 }
 
-// startClients lets all clients begin within ramp. stop gives their open requests the time of grace, and then cancels them.
+// startClients starts all clients within ramp. The returned function gives open requests the grace
+// period to end, and then cancels them.
 func (c *loadedCluster) startClients(t *testing.T, seed uint64, ramp time.Duration) (stop func(grace time.Duration)) {
 	requests, cancelRequests := context.WithCancel(t.Context())
 	sending, stopSending := context.WithCancel(requests)
@@ -235,7 +238,7 @@ func (c *loadedCluster) startClients(t *testing.T, seed uint64, ramp time.Durati
 	}
 }
 
-// record makes a client pause after a failure.
+// record saves a reply. After a failure, it also pauses the client.
 func (c *loadedCluster) record(r reply) {
 	c.mu.Lock()
 	c.replies = append(c.replies, r)
@@ -256,7 +259,7 @@ func (c *loadedCluster) watch(d time.Duration) replies {
 	return slices.Clone(c.replies[before:])
 }
 
-// reply is the end of one request. node means something only if the team keepsNode.
+// reply is the outcome of one request. node is meaningful only if the team has keepsNode.
 type reply struct {
 	load.Outcome
 	team string

@@ -31,7 +31,7 @@ func missingAt(t *testing.T, n *configured) (lastMinute, tenMinutes string) {
 		fmt.Sprint(status.Cache.Lacks, missing("/cache"), missing("/live?scope=cluster"), missing("/requests"))
 }
 
-func TestTotalsNameALostNodeForAsLongAsTheirPeriodLasts(t *testing.T) {
+func TestTotalsReportALostNodeUntilTheirWindowHasPassed(t *testing.T) {
 	const (
 		inMinute, notInMinute = "[b] [b] [b]", "[] [] []"
 		inTen, notInTen       = "[b] [b] [b] [b]", "[] [] [] []"
@@ -44,7 +44,7 @@ func TestTotalsNameALostNodeForAsLongAsTheirPeriodLasts(t *testing.T) {
 	}{
 		{name: "stopped", afterAMinute: notInMinute},
 		{name: "restarted", restarts: true, afterAMinute: notInMinute},
-		{name: "killed", killed: true, afterAMinute: inMinute}, // it may only be cut off, and still serve requests
+		{name: "killed", killed: true, afterAMinute: inMinute}, // the node may only be partitioned, and still serve requests
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			inVirtualCluster(t, func(t *testing.T, v virtualCluster) {

@@ -10,7 +10,8 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	// The first call starts goroutines that never end, which must not belong to virtual time.
+	// The first call to signal.Notify starts goroutines that never end. They must not belong to a
+	// synctest bubble.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
 	simtest.RunAndCheckLeaks(m)
 }

@@ -15,7 +15,8 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// twoModels is an Ollama or a llama-swap whose model "large" takes 5 s for an answer, and "small" 0.2 s.
+// twoModels simulates Ollama or llama-swap with two models. A response takes 5 s for "large", and
+// 0.2 s for "small".
 type twoModels struct {
 	owner, loaded string
 
@@ -52,7 +53,7 @@ func (e *twoModels) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// askEachNode sends one request for a model to each node at once, and waits for the answers.
+// askEachNode sends one request for a model to each node at once, and waits for the responses.
 func (v virtualCluster) askEachNode(t *testing.T, nodes []string, model string) {
 	network := simtest.NodeNetwork{Host: v.network.Host("client")}
 	client := &http.Client{Timeout: time.Minute, Transport: &http.Transport{DialContext: network.Dial, DisableKeepAlives: true}}
@@ -76,7 +77,7 @@ func (v virtualCluster) askEachNode(t *testing.T, nodes []string, model string) 
 	all.Wait()
 }
 
-func TestSlotsBelongToAModelWhereTheEngineCountsThemSo(t *testing.T) {
+func TestSlotsArePerModelIfTheEngineCountsThemPerModel(t *testing.T) {
 	const (
 		large = `{"name":"large","model":"large","state":"ready"}`
 		both  = large + `,{"name":"small","model":"small","state":"ready"}`

@@ -21,7 +21,7 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// waitLimit bounds every wait of these tests; none comes near it.
+// waitLimit is the timeout of every wait in these tests. No wait should come near it.
 const waitLimit = 20 * time.Second
 
 // running is a node that runs in a test, and ends with it.
@@ -30,8 +30,8 @@ type running struct {
 	*simtest.RunningGateway
 }
 
-// standaloneSettings are settings of a node that has ports of its own and no peers, unless
-// flags say otherwise.
+// standaloneSettings returns the settings of a node with free ports and no peers, unless flags
+// override that.
 func standaloneSettings(t *testing.T, flags map[string][]string) *config.Settings {
 	t.Helper()
 	given := map[string][]string{"listen": {"127.0.0.1:0"}, "admin": {"127.0.0.1:0"}, "gossip": {"off"}}
@@ -45,13 +45,13 @@ func standaloneSettings(t *testing.T, flags map[string][]string) *config.Setting
 	return s
 }
 
-// run starts a node on ports of its own.
+// run starts a node on free ports.
 func run(t *testing.T, flags map[string][]string) *running {
 	t.Helper()
 	return runWith(t, flags, &http.Client{Transport: &http.Transport{}, Timeout: waitLimit})
 }
 
-// runWith starts a node that client can ask.
+// runWith is like run, but calls the node with the given client.
 func runWith(t *testing.T, flags map[string][]string, client *http.Client) *running {
 	t.Helper()
 	s := standaloneSettings(t, flags)
@@ -88,7 +88,7 @@ func TestDrainLetsAStreamEnd(t *testing.T) {
 	}
 }
 
-func TestDrainTimeoutCutsAStream(t *testing.T) {
+func TestDrainTimeoutDisconnectsAStream(t *testing.T) {
 	longtest.SkipIfShort(t)
 	r := run(t, map[string][]string{"simulate": {"1"}, "drain-timeout": {"50ms"}})
 	answer, stream := openStream(t, r, 100_000)
@@ -105,7 +105,7 @@ func TestDrainTimeoutCutsAStream(t *testing.T) {
 	}
 }
 
-// openStream begins a stream of that many tokens and reads its first bytes.
+// openStream starts a stream with the given number of tokens, and reads its first bytes.
 func openStream(t *testing.T, r *running, tokens int) (*http.Response, io.Reader) {
 	t.Helper()
 	body, _ := json.Marshal(map[string]any{
@@ -136,7 +136,7 @@ func TestDrainDelayKeepsServing(t *testing.T) {
 	})
 }
 
-func TestDrainDelayEndsKeptConnections(t *testing.T) {
+func TestDrainDelayClosesKeepAliveConnections(t *testing.T) {
 	inVirtualTime(t, map[string][]string{"drain-delay": {"2s"}}, func(t *testing.T, r *virtualNode) {
 		if answer, _ := r.Chat(t, aChat); answer.Close {
 			t.Error("the connection is closed before the drain")
@@ -189,7 +189,7 @@ func TestNodeWithoutBackendsTakesThemAtRunTime(t *testing.T) {
 	}
 }
 
-func TestTakenAddressIsNamed(t *testing.T) {
+func TestErrorMentionsTheAddressInUse(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -219,7 +219,7 @@ func TestNodeThatWasNotRunLeavesNothing(t *testing.T) {
 	}
 }
 
-func TestVisitorsAreWaitedFor(t *testing.T) {
+func TestInFlightWaitsForRunningHandlers(t *testing.T) {
 	var v inFlight
 	inside, leave := make(chan struct{}), make(chan struct{})
 	h := v.track(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { close(inside); simtest.Receive(t, leave) }))
@@ -239,7 +239,8 @@ func TestVisitorsAreWaitedFor(t *testing.T) {
 	}
 }
 
-// A platform may set OpenTelemetry's variables for programs that can do more.
+// A platform may set OpenTelemetry variables to values that other programs support and KVCA does
+// not.
 func TestVariablesOfOtherProgramsDoNotKeepANodeFromServing(t *testing.T) {
 	for name, value := range map[string]string{
 		"OTEL_EXPORTER_OTLP_ENDPOINT": "http://127.0.0.1:4317", "OTEL_EXPORTER_OTLP_PROTOCOL": "grpc", "OTEL_EXPORTER_OTLP_TIMEOUT": "0",
@@ -265,7 +266,7 @@ func TestVariablesOfOtherProgramsDoNotKeepANodeFromServing(t *testing.T) {
 	}
 }
 
-// An alert on the first refused reload compares with the zero before it.
+// An alert can only detect the first rejected reload if the counter was exported as zero before.
 func TestReloadsAreCountedFromTheStart(t *testing.T) {
 	r := run(t, map[string][]string{"simulate": {"1"}})
 	if n := testutil.CollectAndCount(r.Node.reloader.reloads); n != 2 {
@@ -273,7 +274,7 @@ func TestReloadsAreCountedFromTheStart(t *testing.T) {
 	}
 }
 
-func TestEventsOfBackendsThatAreNotThereAreWarnedOf(t *testing.T) {
+func TestEventsForUnknownBackendsCauseAWarning(t *testing.T) {
 	var logs bytes.Buffer
 	s := standaloneSettings(t, map[string][]string{"simulate": {"1"}, "events": {"sim-0=auto", "gpu-9=auto", "*=auto"}})
 	n, err := New(s, slog.New(slog.NewTextHandler(&logs, nil)))

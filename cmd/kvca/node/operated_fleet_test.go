@@ -24,10 +24,11 @@ import (
 	"kvca/proxy/tenant"
 )
 
-// reloadTime is by when all nodes have applied a changed file, and have told each other.
+// reloadTime is the longest time until all nodes have applied a changed file and informed each
+// other.
 const reloadTime = 12 * time.Second
 
-// operatedFleet is engines, nodes and clients in virtual time, for tests that do what an operator does.
+// operatedFleet has engines, nodes and clients in virtual time, for tests that act as an operator.
 type operatedFleet struct {
 	*testing.T
 	cluster virtualCluster
@@ -40,7 +41,7 @@ type operatedFleet struct {
 	sending          context.Context
 	clients          sync.WaitGroup
 	answered, failed atomic.Int64
-	// brokenOff counts the failed requests whose client got no status that tells it to ask again.
+	// brokenOff counts the failed requests whose client did not get a retryable status.
 	brokenOff atomic.Int64
 }
 
@@ -86,7 +87,8 @@ func (f *operatedFleet) addEngines(profile engine.Profile, names ...string) {
 	}
 }
 
-// writeKeys takes a line such as "chat, class: 1" for each tenant. Its name is its key.
+// writeKeys takes a line such as "chat, class: 1" for each tenant. A tenant's name is also its API
+// key.
 func (f *operatedFleet) writeKeys(tenants ...string) {
 	text := "tenants:\n"
 	for _, line := range tenants {
@@ -109,7 +111,8 @@ func (f *operatedFleet) start(settings string) *configured {
 	return n
 }
 
-// edit replaces the settings of some nodes, or of all if none is named, and gives them the time to reload.
+// edit replaces the settings of the given nodes, or of all nodes if none is given, and waits for
+// the reload.
 func (f *operatedFleet) edit(settings string, nodes ...*configured) {
 	if nodes == nil {
 		nodes = f.nodes
@@ -125,7 +128,7 @@ func (f *operatedFleet) statusOf(n *configured) (s clusterstatus.Status) {
 	return s
 }
 
-// finding returns the latest node's finding of a kind in words, or "".
+// finding returns the text of the latest node's finding of the given kind, or "".
 func (f *operatedFleet) finding(kind string) string {
 	findings := f.statusOf(f.nodes[len(f.nodes)-1]).Findings
 	if i := slices.IndexFunc(findings, func(found finding.Finding) bool { return found.Kind == kind }); i >= 0 {
@@ -134,7 +137,7 @@ func (f *operatedFleet) finding(kind string) string {
 	return ""
 }
 
-// expectWords wants each word in the text, and none of those that begin with !.
+// expectWords checks that the text contains each word. A word that begins with ! must not occur.
 func (f *operatedFleet) expectWords(text string, words ...string) {
 	f.Helper()
 	for _, word := range words {
@@ -144,19 +147,22 @@ func (f *operatedFleet) expectWords(text string, words ...string) {
 	}
 }
 
-// clientGroup describes clients that each hold one conversation after another. Lengths are in tokens.
+// clientGroup describes clients that each run one conversation after another. Lengths are in
+// tokens.
 type clientGroup struct {
 	key                string
 	clients, followUps int
 	prompt, answer     int
 	pause              time.Duration
 	stream, flex       bool
-	// An agent names its session. A client names its timeout, in seconds, and its user agent unless they are "".
+	// An agent sends a session ID. A client sends its timeout, in seconds, and its user agent
+	// unless they are "".
 	isAgent            bool
 	timeout, userAgent string
-	// isSDK says that an SDK names the timeout, and not the client's author.
+	// isSDK is true if the timeout comes from an SDK, and was not chosen by the client's author.
 	isSDK bool
-	// hasTimeStamp puts one into the system text. samePrompt makes all conversations begin alike.
+	// hasTimeStamp puts a time stamp into the system prompt. samePrompt gives all conversations the
+	// same beginning.
 	hasTimeStamp, samePrompt bool
 	// leavesAfter is a timeout that the client does not send, or 0.
 	leavesAfter time.Duration
@@ -190,7 +196,7 @@ func (f *operatedFleet) converse(g clientGroup, id uint64) {
 	}
 }
 
-// ask sends a turn of a conversation. The status is 0 if the answer has broken off.
+// ask sends a turn of a conversation. The status is 0 if the response was interrupted.
 func (f *operatedFleet) ask(g clientGroup, id uint64, turn int) (status int) {
 	system, opening := "Be brief.", fmt.Sprint(id)
 	if g.hasTimeStamp {

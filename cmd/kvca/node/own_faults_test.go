@@ -39,7 +39,7 @@ func TestCertificateExpiresSoonByItsOwnLifetime(t *testing.T) {
 
 func TestExpiredCertificateIsAFaultUntilItIsRenewed(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
-		cert, key, ca := simtest.CertificateFiles(f.T) // for an hour
+		cert, key, ca := simtest.CertificateFiles(f.T) // valid for an hour
 		f.start(fmt.Sprintf("tls_cert: %s\ntls_key: %s\ncluster_cert: %[1]s\ncluster_key: %[2]s\ncluster_ca: %s", cert, key, ca))
 		f.expectWords(f.finding("expiring_certificate"), "On a,", "!needs a restart")
 		time.Sleep(time.Hour)
@@ -55,7 +55,7 @@ func TestExpiredCertificateIsAFaultUntilItIsRenewed(t *testing.T) {
 	})
 }
 
-func TestLostLogIsAFindingAtPeersToo(t *testing.T) {
+func TestDroppedLogLinesAreAFindingAtPeersToo(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
 		reader, closed := io.Pipe()
 		reader.Close()

@@ -16,8 +16,8 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// teamCluster is three nodes with one engine, which takes a second for each request. The tenant devs has the keys of ann and bob. The
-// host proxy is trusted to name tenants and users.
+// teamCluster is three nodes with one engine, which takes a second for each request. The tenant
+// devs has the keys of ann and bob. The host proxy is trusted to specify tenants and users.
 type teamCluster struct {
 	virtualCluster
 	t        *testing.T
@@ -32,7 +32,8 @@ type teamCluster struct {
 
 var teamNodes = []string{"a", "b", "c"}
 
-// inTeamCluster takes the fields that devs and the anonymous tenant both have, and further settings of the nodes.
+// inTeamCluster runs a test on a teamCluster. tenantFields are added to both devs and the anonymous
+// tenant, and settings are added to the nodes' configuration.
 func inTeamCluster(t *testing.T, tenantFields, settings string, test func(*testing.T, *teamCluster)) {
 	keys := simtest.WriteFile(t, "keys.yaml", fmt.Sprintf("anonymous: {%s}\ntenants:\n- {name: devs, keys: [{hash: %q, note: Ann}, %q], %[1]s}\n",
 		tenantFields, nodetest.KeyHash("ann"), nodetest.KeyHash("bob")))
@@ -81,8 +82,8 @@ type sender struct {
 
 func keyOf(name string) string { return "Bearer " + nodetest.Key(name) }
 
-// begin sends requests to the nodes in turn, 10 ms apart. Each names an end user of its own. The returned function waits for them, and
-// returns the responses with another status than 200.
+// begin sends requests to the nodes in turn, 10 ms apart, each with a different end user ID. The
+// returned function waits for them, and returns the responses whose status is not 200.
 func (c *teamCluster) begin(id string, count int, from sender) (await func() (errors []string)) {
 	transport := &http.Transport{DialContext: simtest.NodeNetwork{Host: c.network.Host(from.host)}.Dial, DisableKeepAlives: true}
 	client := &http.Client{Transport: transport, Timeout: time.Minute}

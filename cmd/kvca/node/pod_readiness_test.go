@@ -35,7 +35,7 @@ func TestPodThatIsNotReadyIsAFaultOnAllNodesAndGetsNoRequest(t *testing.T) {
 				f.Errorf("%s responds with %d %s", n.Name(), status, text)
 			}
 		}
-		// A node of release 0.14.0 keeps requests only from a peer's backend that is draining.
+		// A node of release 0.14.0 avoids a peer's backend only if the peer reports it as draining.
 		if sent := (&poolAdapter{pool: source.pool}).Backends()[0]; sent.Health != healthDraining {
 			f.Errorf("peers are told %+v", sent)
 		}

@@ -18,7 +18,7 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// queueLimit is a setting under which requests wait, with a load that makes them.
+// queueLimit is a setting under which requests are queued, with a load that fills the queue.
 type queueLimit struct {
 	setting string
 	// group is the name by which the nodes choose the scheduler.
@@ -28,7 +28,7 @@ type queueLimit struct {
 	mostRunning int
 	// leastCached is the share of all prompt tokens that engines must find in their caches.
 	leastCached float64
-	// watch is long enough for about ten answers to each client.
+	// watch is long enough for about ten responses per client.
 	watch time.Duration
 }
 
@@ -37,11 +37,11 @@ var queueLimits = map[string]queueLimit{
 		setting: "max_active: 3", group: "sim", mostRunning: 3, watch: 30 * time.Second,
 		team: team{clients: 36, prompt: tokenRange{100, 200}, answer: tokenRange{2, 6}},
 	},
-	"auto": { // an engine has memory for five of these prompts, and gets a few more while no other tenant waits
+	"auto": { // an engine's KV cache holds five of these prompts, and it gets a few more while no other tenant waits
 		setting: "max_active: auto", group: "sim\nauto", mostRunning: 10, watch: 60 * time.Second,
 		team: team{clients: 48, prompt: tokenRange{5500, 6000}, answer: tokenRange{5, 10}},
 	},
-	"session-wait": { // a cache holds five of these sessions; they have one size, since smaller ones get a head start
+	"session-wait": { // a cache holds five of these sessions; all have the same size, because smaller ones would be admitted first
 		setting: "session_wait: 4m", group: "\nsessions\nsim", mostRunning: 8, leastCached: 0.6, watch: 90 * time.Second,
 		team: team{clients: 48, prompt: tokenRange{5200, 5200}, answer: tokenRange{2, 6}, followUps: 3, namesSessions: true},
 	},
@@ -82,7 +82,7 @@ func (e *countedEngine) takeCounts() (served, maxRunning int) {
 	return served, maxRunning
 }
 
-// unevenCluster is three nodes before four engines.
+// unevenCluster has three nodes in front of four engines. The nodes' lists of engines may differ.
 type unevenCluster struct {
 	*loadedCluster
 	limit   queueLimit
@@ -115,7 +115,7 @@ func startUnevenCluster(t *testing.T, v virtualCluster, limit queueLimit) *uneve
 	return c
 }
 
-// backends returns the lines of a file that list some engines.
+// backends returns the configuration lines that list the given engines.
 func (c *unevenCluster) backends(engines ...int) (lines string) {
 	for _, i := range engines {
 		lines += "- " + c.engines[i].backend + "\n"
@@ -149,8 +149,9 @@ func (c *unevenCluster) listEngineThatIsOff(t *testing.T, node int) {
 	c.restartWith(t, node, c.backends(0, 1, 2, 3)+off)
 }
 
-// listFurtherModel gives some nodes an engine that is off, and has a second model. Their name for the group of both models is that one's,
-// which would lead them to another scheduler.
+// listFurtherModel gives some nodes an additional engine, which is down and serves a second model.
+// Those nodes then name the group of both models after the second one, which would make them choose
+// a different scheduler.
 func (c *unevenCluster) listFurtherModel(t *testing.T, nodes ...int) {
 	model := "alpha"
 	for c.nodes[c.scheduler].peers.queue.Scheduler(strings.Replace(c.limit.group, "sim", model, 1)) == "" {
@@ -162,7 +163,7 @@ func (c *unevenCluster) listFurtherModel(t *testing.T, nodes ...int) {
 	}
 }
 
-// engineFaults are the ways in which nodes come to have different engines.
+// engineFaults are the ways in which nodes can end up with different lists of engines.
 var engineFaults = map[string]func(*testing.T, *unevenCluster){
 	"none": func(*testing.T, *unevenCluster) {},
 	"scheduler restarts beside a dead engine":   func(t *testing.T, c *unevenCluster) { c.restartBesideDeadEngine(t, c.scheduler) },
@@ -204,7 +205,7 @@ func checkOneQueue(t *testing.T, limit, fault string) {
 	})
 }
 
-// outsideQueue returns the problem of that finding in a node's status, or "".
+// outsideQueue returns the problem text of a node's outside_queue finding, or "".
 func (c *unevenCluster) outsideQueue(t *testing.T, node int) string {
 	for _, f := range (&operatedFleet{T: t}).statusOf(c.nodes[node]).Findings {
 		if f.Kind == "outside_queue" {
@@ -284,7 +285,7 @@ func TestStatusNamesNodesOutsideTheQueueUntilTheyAreBack(t *testing.T) {
 	})
 }
 
-func TestDrainingSchedulerStillOrdersHeldTurns(t *testing.T) {
+func TestDrainingSchedulerStillOrdersQueuedSessions(t *testing.T) {
 	inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
 		c := startUnevenCluster(t, v, queueLimits["session-wait"])
 		c.nodes[c.scheduler].proxy.ReleaseWaiters()

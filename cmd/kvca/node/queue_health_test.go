@@ -9,7 +9,8 @@ import (
 	"kvca/router/queue/worktime"
 )
 
-// withBacklog runs a test on three nodes before four engines, once requests wait at all nodes.
+// withBacklog runs a test on three nodes in front of four engines, once all nodes have queued
+// requests.
 func withBacklog(t *testing.T, test func(t *testing.T, c *loadedCluster, scheduler int)) {
 	inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
 		w := workload{engines: 4, teams: []team{{name: "batch", class: 5, clients: 48, prompt: tokenRange{100, 200}, answer: tokenRange{5, 10}, keepsNode: true}}}
@@ -20,7 +21,7 @@ func withBacklog(t *testing.T, test func(t *testing.T, c *loadedCluster, schedul
 	})
 }
 
-// turnsBeside returns how many waiters the nodes have admitted, apart from one node.
+// turnsBeside returns how many queued requests were admitted by nodes other than the scheduler.
 func (c *loadedCluster) turnsBeside(t *testing.T, scheduler int) float64 {
 	all, _ := metricTotal(t, "kvca_queue_turns_total", c.nodes...)
 	own, _ := metricTotal(t, "kvca_queue_turns_total", c.nodes[scheduler])
@@ -35,14 +36,14 @@ func (c *loadedCluster) movedWaiters(t *testing.T) float64 {
 	return entries - turns - waiting
 }
 
-// cutOff keeps one node from the engine e0, and from no other host.
+// cutOff disconnects one node from the engine e0 only.
 func (c *loadedCluster) cutOff(node int) {
 	from, to := c.hostsOf(c.nodes[node].Name()).engines.Host, c.network.Host("e0")
 	c.refused.Store(from.Name()+" "+to.IP().String()+":80", true)
 	c.network.CutStreams(from.Name(), to.Name())
 }
 
-func TestHealthOfAnEngineMovesNoWaiter(t *testing.T) {
+func TestEngineHealthChangeDoesNotRequeueRequests(t *testing.T) {
 	withBacklog(t, func(t *testing.T, c *loadedCluster, scheduler int) {
 		moved, turns := c.movedWaiters(t), c.turnsBeside(t, scheduler)
 		c.network.Partition([]string{"e0"})

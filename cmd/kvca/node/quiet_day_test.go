@@ -20,8 +20,9 @@ func liveHeapMiB() float64 {
 	return float64(m.HeapAlloc) / (1 << 20)
 }
 
-// A conversation begins every 10 s, and has its second turn at another node a quarter of an hour later. A map holds about 260 of
-// them. So it is full after 45 minutes, and then keeps an unused one for about half an hour.
+// A conversation begins every 10 s, and sends its second turn to another node 15 minutes later. A
+// block map holds about 260 conversations. So it is full after 45 minutes, and from then on keeps
+// an unused conversation for about half an hour.
 func TestStudyQuietTrafficFillsTheMapsAndAllIsWell(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	const every, pause = 10 * time.Second, 15 * time.Minute
@@ -61,7 +62,8 @@ func TestStudyQuietTrafficFillsTheMapsAndAllIsWell(t *testing.T) {
 	})
 }
 
-// expectSecondTurnsCached wants nearly half of the last ten minutes' tokens cached, while the map drops old entries. Chance gives a sixth.
+// expectSecondTurnsCached checks that nearly half of the last ten minutes' prompt tokens were
+// cached, while the block map drops old entries. Random routing would give a sixth.
 func (f *operatedFleet) expectSecondTurnsCached(after time.Duration) {
 	f.Helper()
 	s := f.statusOf(f.nodes[0])

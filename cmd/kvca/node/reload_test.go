@@ -20,7 +20,7 @@ import (
 	"kvca/proxy/tenant"
 )
 
-// configured is a node that runs by a file, and its log.
+// configured is a node that was started from a configuration file, with its log.
 type configured struct {
 	*running
 	file string
@@ -37,7 +37,7 @@ backend:
   - {id: b, url: "http://127.0.0.1:2", weight: 2}
 `
 
-// runFile starts a node whose configuration is a file with text.
+// runFile starts a node from a configuration file with the given text.
 func runFile(t *testing.T, text string) *configured {
 	t.Helper()
 	return runFileWith(t, text, New, &http.Transport{})
@@ -75,7 +75,7 @@ func (c *configured) backendIDs() []string {
 	return ids
 }
 
-func TestReloadPutsAllChangesInForce(t *testing.T) {
+func TestReloadAppliesAllChanges(t *testing.T) {
 	longtest.SkipIfShort(t)
 	c := runFile(t, twoBackends)
 	changed := strings.Replace(twoBackends, "a=http://127.0.0.1:1", "c=http://127.0.0.1:3", 1)
@@ -138,7 +138,8 @@ func TestReloadIsAllOrNothing(t *testing.T) {
 }
 
 func TestEmptiedConfigurationChangesNothing(t *testing.T) {
-	// All that can't change while it runs comes from flags, so that the file alone has the backends.
+	// All settings that can't be reloaded come from flags, so that the file has little more than
+	// the backends.
 	file := simtest.WriteFile(t, "kvca.yaml", "backend: [a=http://127.0.0.1:1]\nsteering_field: [seed]\n")
 	flags := map[string][]string{"listen": {"127.0.0.1:0"}, "admin": {"127.0.0.1:0"}, "gossip": {"off"}}
 	src := config.Sources{File: file, Flags: flags}
@@ -198,7 +199,7 @@ func TestStatusNamesARefusedFileUntilItIsCorrected(t *testing.T) {
 	} {
 		for _, text := range []string{f.bad, f.good} {
 			overwrite(t, f.file, text)
-			_ = c.tenants().Reload() // status tells the result
+			_ = c.tenants().Reload() // the test reads the result from status
 			c.reloader.reloadLogged("test")
 			status := getAdmin(c.Node, "/cluster/status").Body.String()
 			named := strings.Contains(status, `"refused_file"`) && strings.Contains(status, "from "+f.flag+",")
@@ -209,7 +210,7 @@ func TestStatusNamesARefusedFileUntilItIsCorrected(t *testing.T) {
 	}
 }
 
-func TestSettingsThatComeAsTheNodeStopsAreNoError(t *testing.T) {
+func TestSettingsThatArriveDuringShutdownCauseNoError(t *testing.T) {
 	c := runFile(t, twoBackends)
 	c.applying.Lock()
 	c.isClosed = true
@@ -231,14 +232,14 @@ func TestASignalReloads(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.logs(t, "reload: in force", "policy: cost -> p2c; alias: none -> other=sim")
-	// The file that changed is noticed by itself, and one at fault is refused.
+	// A changed file is noticed without a signal, and an invalid one is rejected.
 	c.write(t, twoBackends+"policy: none\n")
 	c.logs(t, "reload: refused", "policy")
 }
 
-// A file with a fault must not take from clients what they have: what was read before
-// stays in force, and one line says which file it is and what is wrong with it.
-func TestASignalLeavesInForceWhatFaultyFilesHeld(t *testing.T) {
+// An invalid file must not lock clients out. The previous content stays active, and one log line
+// says which file is invalid and why.
+func TestSIGHUPKeepsTheLastValidContentOfInvalidFiles(t *testing.T) {
 	longtest.SkipIfShort(t)
 	one, other := newSecured(t), newSecured(t)
 	tenants := func(key string) string {
@@ -278,14 +279,14 @@ func TestASignalLeavesInForceWhatFaultyFilesHeld(t *testing.T) {
 		if len(said) != 1 || !strings.Contains(said[0], f.outcome) || !strings.Contains(said[0], f.file) || !strings.Contains(said[0], f.fault) {
 			t.Errorf("%s: want one line that names the file and has %q:\n%s", f.name, f.fault, strings.Join(said, ""))
 		}
-		one.http.CloseIdleConnections() // the next one sees the certificate that is in force
+		one.http.CloseIdleConnections() // so that the next connection sees the active certificate
 		if status, text := one.ask(t, http.MethodPost, c.ClientURL()+"/v1/chat/completions", oldKey, aChat); status != http.StatusOK {
 			t.Errorf("%s: the old key has %d %s", f.name, status, text)
 		}
 		overwrite(t, f.file, f.good)
 	}
 
-	// What is good again comes into force.
+	// A repaired file takes effect.
 	overwrite(t, keys, tenants(newHash))
 	c.hangUp(t)
 	for key, want := range map[string]int{oldKey: http.StatusUnauthorized, newKey: http.StatusOK} {
@@ -295,8 +296,7 @@ func TestASignalLeavesInForceWhatFaultyFilesHeld(t *testing.T) {
 	}
 }
 
-// hangUp sends the process a SIGHUP and returns what the node logs until it is through
-// with it.
+// hangUp sends the process a SIGHUP, and returns what the node logs while it handles the signal.
 func (c *configured) hangUp(t *testing.T) (said string) {
 	t.Helper()
 	before := len(c.log.String())

@@ -16,8 +16,9 @@ import (
 	"kvca/proxy/status/requestlog"
 )
 
-// slowOllama has the model "warm" in memory. It swaps that for "cold" in the 5 s after the first request for it. A prompt says what else
-// happens: "long" takes 7 s, "streams" writes for 30 s, and "unlucky" is refused once.
+// slowOllama has the model "warm" loaded. The first request for "cold" makes it swap models, which
+// takes 5 s. The prompt selects other behavior: "long" takes 7 s, "streams" streams for 30 s, and
+// "unlucky" is rejected once.
 type slowOllama struct {
 	load, refusal sync.Once
 	loaded        chan struct{}
@@ -103,7 +104,8 @@ func (v virtualCluster) complete(t *testing.T, node, model, prompt string) {
 	time.Sleep(time.Second / 10)
 }
 
-// completeInTurn sends the node a one request, and beside it the others one after another. It waits for all.
+// completeInTurn sends the first request to the node a. While that runs, it sends the others one
+// after another. It waits for all of them.
 func (v virtualCluster) completeInTurn(t *testing.T, model, first string, others ...string) {
 	var running sync.WaitGroup
 	running.Go(func() { v.complete(t, "a", model, first) })
@@ -162,8 +164,9 @@ func TestRequestsThatWaitForOneLoadNameIt(t *testing.T) {
 	inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
 		a := v.run(t, "a", v.serveOllama(t, "engine"))
 		time.Sleep(time.Second)
-		// The stream starts the load. The second request comes during it, the third before the node has read the engine's models again,
-		// and the last one later, while the stream still runs.
+		// The stream triggers the model load. The second request arrives during the load, and the
+		// third before the node has read the engine's models again. The last one arrives later,
+		// while the stream still runs.
 		v.completeInTurn(t, "cold", "streams", "second", "third", "long", "long")
 		for id, want := range map[string]string{"streams": "load", "second": "load", "third": "none", "long": "none"} {
 			if r := requestsAt(t, a, "id="+id).Requests[0]; r.MainDelay != want || r.User != "" {
@@ -173,7 +176,8 @@ func TestRequestsThatWaitForOneLoadNameIt(t *testing.T) {
 	})
 }
 
-// The node b has not read the engine's models since a's request has made the engine swap them.
+// A request through the node a makes the engine swap models. The node b has not read the engine's
+// models since.
 func TestRequestBehindAPeersSwapNamesTheLoad(t *testing.T) {
 	inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
 		settings := v.serveOllama(t, "engine")
@@ -191,7 +195,8 @@ func TestRequestBehindAPeersSwapNamesTheLoad(t *testing.T) {
 	})
 }
 
-// oneAtATime is a vLLM that writes one answer at a time, each of 100 tokens in 2 s, and reports the others as its backlog.
+// oneAtATime is a fake vLLM that generates one response at a time, with 100 tokens in 2 s. It
+// reports the other requests as waiting.
 type oneAtATime struct {
 	slot    chan struct{}
 	waiting atomic.Int64
@@ -218,8 +223,9 @@ func (e *oneAtATime) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// The burst comes between two of the engine's reports, and the prompts are too short to show a speed of prefill.
-func TestWaitInsideAnEngineIsNamedAsItsBacklog(t *testing.T) {
+// The burst falls between two scrapes of the engine, and the prompts are too short to measure the
+// prefill speed.
+func TestWaitInsideAnEngineIsReportedAsBacklog(t *testing.T) {
 	inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
 		a := v.run(t, "a", v.serveEngine(t, &oneAtATime{slot: make(chan struct{}, 1)}, "engine"))
 		time.Sleep(time.Second)

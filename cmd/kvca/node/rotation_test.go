@@ -25,7 +25,8 @@ type engineSecrets struct {
 	clients []*simtest.Authority
 }
 
-// rotatedFleet is three nodes under load before four engines, which require a key and a client certificate.
+// rotatedFleet is three nodes under load in front of four engines, which require a key and a client
+// certificate.
 type rotatedFleet struct {
 	*operatedFleet
 	stops map[string]func() // by engine
@@ -34,7 +35,7 @@ type rotatedFleet struct {
 	// homes has the engine of each conversation's last turn, unless that engine has been drained since.
 	homes   map[string]string
 	drained string // the engine that is restarting
-	stayed  int    // follow-ups that have gone to their home
+	stayed  int    // follow-ups that went to the engine in homes
 }
 
 var rotatedEngines = []string{"e1", "e2", "e3", "e4"}
@@ -76,7 +77,8 @@ func (f *rotatedFleet) noteTurn(conversation, engine string) {
 	f.homes[conversation] = engine
 }
 
-// setDrained names the engine that restarts, "" for none, and forgets the conversations of the one before.
+// setDrained sets the engine that is restarting, or "" for none. It forgets the conversations of
+// the previously drained engine.
 func (f *rotatedFleet) setDrained(engine string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -84,7 +86,7 @@ func (f *rotatedFleet) setDrained(engine string) {
 	f.drained = engine
 }
 
-// restartInTurn is restart.sh of docs/make-changes.md.
+// restartInTurn does what restart.sh in docs/make-changes.md does.
 func (f *rotatedFleet) restartInTurn(secrets engineSecrets) {
 	for _, name := range rotatedEngines {
 		f.setDrained(name)
@@ -112,7 +114,8 @@ func (f *rotatedFleet) awaitAll(what string, holds func(*configured) bool) {
 	}
 }
 
-// replace takes pairs of a file's variable and its new text, and waits for the line that the manual names.
+// replace rewrites files, given as pairs of a file's variable and its new text. It waits for the
+// log line that the manual mentions.
 func (f *rotatedFleet) replace(pairs ...string) {
 	f.Helper()
 	changes := func(n *configured) int { return strings.Count(n.log.String(), "credentials changed") }
@@ -123,7 +126,8 @@ func (f *rotatedFleet) replace(pairs ...string) {
 	f.awaitAll(pairs[0]+" is in force", func(n *configured) bool { return changes(n) > before })
 }
 
-// startNodes gives two nodes the engines in their settings, and the third in a discovery file.
+// startNodes starts three nodes. Two get the engines in their settings, and the third gets them
+// from a discovery file.
 func (f *rotatedFleet) startNodes() {
 	var list string
 	for _, name := range rotatedEngines {
@@ -142,8 +146,8 @@ func (f *rotatedFleet) startNodes() {
 	})
 }
 
-// The test follows the three procedures of docs/security.md that rotate the engines' key, their authority and the client
-// certificate.
+// The test follows the three procedures of docs/security.md that rotate the engines' key, their CA
+// and the client certificate.
 func TestStudyRotationsByTheManualFailNoRequestAndMoveNoConversation(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	inOperatedFleet(t, func(operated *operatedFleet) {

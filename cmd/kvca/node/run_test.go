@@ -20,7 +20,7 @@ import (
 	"kvca/state"
 )
 
-func TestShortfallBesideAPeer(t *testing.T) {
+func TestShortfallComparesTheLocalFleetWithAPeers(t *testing.T) {
 	source := func(spec string, s state.SourceState) state.SourceStatus {
 		return state.SourceStatus{Source: spec, State: s}
 	}

@@ -24,7 +24,8 @@ func (f *operatedFleet) expectStatus(key string, want int) {
 	}
 }
 
-// expectRefusals sends the requests at once, and wants a 429 for each after its time.
+// expectRefusals sends one request for each group at once, and checks that each gets a 429 after
+// the given time.
 func (f *operatedFleet) expectRefusals(after map[clientGroup]time.Duration) {
 	var waiting sync.WaitGroup
 	began := time.Now()
@@ -49,7 +50,7 @@ func (f *operatedFleet) command(n *configured, method, path, body string) {
 	time.Sleep(2 * time.Second)
 }
 
-func TestWaitGoesByTenantThenSettingThenPriority(t *testing.T) {
+func TestQueueTimeoutComesFromTenantThenSettingThenPriority(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
 		const oneSlot = oneEngine + withKeys + "max_active: 1\n"
 		f.addEngines(slowProfile, "e1")
@@ -74,7 +75,7 @@ func TestReloadSwitchesKeysOnButNeverOff(t *testing.T) {
 		f.addEngines(fewSlots(1), "e1")
 		f.start(oneEngine + withAuto)
 		f.keepSending(fewChats)
-		f.edit(oneEngine + withAuto + withKeys) // that file is still empty
+		f.edit(oneEngine + withAuto + withKeys) // the keys file is still empty
 		f.expectWords(f.finding("refused_file"), "line 11 (keys_file)")
 		f.expectStatus("stranger", http.StatusOK)
 
@@ -144,7 +145,7 @@ func TestFileAdoptsABackendThatWasAddedByCommand(t *testing.T) {
 	})
 }
 
-func TestPeersTellAPendingRestartFromABrokenFile(t *testing.T) {
+func TestPeersDistinguishAPendingRestartFromAnInvalidFile(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
 		a := f.start("")
 		f.start("")
@@ -206,7 +207,7 @@ func TestNodeThatCannotJoinHasAFaultAndRaisesNoneElsewhere(t *testing.T) {
 	}
 }
 
-func TestRefusalEndsWhenTheSecretIsCorrected(t *testing.T) {
+func TestRejectedNodeJoinsOnceItsSecretIsCorrected(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
 		right, wrong := simtest.WriteFile(t, "right", strings.Repeat("1", 32)), simtest.WriteFile(t, "wrong", strings.Repeat("2", 40))
 		f.addEngines(slowProfile, "e1")
@@ -241,7 +242,7 @@ func TestCleanRestartLogsNoWarning(t *testing.T) {
 	})
 }
 
-func TestTwoNodesWithOneNameAreNotWell(t *testing.T) {
+func TestDuplicateNodeNameMakesStatusUnhealthy(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
 		f.addEngines(slowProfile, "e1")
 		first := f.start(oneEngine)

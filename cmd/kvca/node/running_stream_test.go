@@ -20,7 +20,7 @@ func TestStreamHasTheSameMainDelayWhileItRunsAndAfterwards(t *testing.T) {
 			const body = `{"model":"sim","stream":true,"max_tokens":1000,"prompt":%q}`
 			f.postTo(n.ClientURL()+"/v1/completions", fmt.Sprintf(body, strings.Repeat(word, words)))
 		}
-		send("pace", 1000) // the node learns the model's usual pace
+		send("pace", 1000) // the node learns the model's usual time per token
 		var client sync.WaitGroup
 		defer client.Wait()
 		client.Go(func() { send("long", 30_000) })

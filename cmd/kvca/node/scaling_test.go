@@ -11,7 +11,8 @@ import (
 	"kvca/proxy/backend"
 )
 
-// scaledToZero runs a node whose only source is empty and has served the model.
+// scaledToZero runs a node whose service discovery has listed the model before, but now has no
+// engines.
 func scaledToZero(t *testing.T, model string, flags map[string][]string) *running {
 	r := run(t, flags)
 	r.pool.SetSourceModels(map[string]bool{model: true})
@@ -58,14 +59,15 @@ func TestFallbackCountsAsDemandForTheModelAskedFor(t *testing.T) {
 	}
 }
 
-// Either node may schedule the model's queue, so each is the first to find the engine once.
+// Either node may be the scheduler of the model's queue, so the test runs twice, and each node
+// finds the engine first once.
 func TestQueueWaitsUntilItsOwnNodeHasTheFirstEngine(t *testing.T) {
 	longtest.SkipIfShort(t)
 	t.Parallel()
 	engine := backend.Config{ID: "first", URL: run(t, simulated).SimulatedBackends()[0].URL}
 	for _, names := range [][]string{{"a", "b"}, {"b", "a"}} {
 		flags := map[string][]string{"max-active": {"1"}, "gossip": {"127.0.0.1:0"}, "link": {"127.0.0.1:0"}, "node-name": names[:1]}
-		flags["learn-backends"], flags["learn-settings"] = []string{"false"}, []string{"false"} // as with a real source
+		flags["learn-backends"], flags["learn-settings"] = []string{"false"}, []string{"false"} // as with real service discovery
 		early := scaledToZero(t, "sim", flags)
 		flags["node-name"] = names[1:]
 		flags["join"] = []string{early.GossipAddress()}

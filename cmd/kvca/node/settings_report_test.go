@@ -97,7 +97,7 @@ func TestShortDifferenceIsNoFinding(t *testing.T) {
 	}
 }
 
-// awaitDifference waits until what status says of the only peer's settings matches a pattern.
+// awaitDifference waits until the status text about the only peer's settings matches a pattern.
 func (c *configured) awaitDifference(t *testing.T, pattern string) {
 	t.Helper()
 	want, got := regexp.MustCompile("^"+pattern+"$"), "no peer"
@@ -129,7 +129,7 @@ func TestDigestOfTenantsCoversEachFieldButTheSalt(t *testing.T) {
 	}
 }
 
-func TestModelsThatSettingsNameAndNoBackendServesAreFound(t *testing.T) {
+func TestUnservedModelsInSettingsAreReported(t *testing.T) {
 	s := standaloneSettings(t, map[string][]string{
 		"alias": {"good=big", "bad=a"}, "fallback": {"big=b", "c=big"}, "model-policy": {"d=p2c"}, "cbr-out": {"trace", "e=trace"},
 	})
@@ -144,7 +144,7 @@ func TestModelsThatSettingsNameAndNoBackendServesAreFound(t *testing.T) {
 	}
 }
 
-func TestAnAliasIsFoundWhereOnlyAModelsOwnNameHasAnEffect(t *testing.T) {
+func TestAliasIsReportedWhereOnlyARealModelNameWorks(t *testing.T) {
 	s := standaloneSettings(t, map[string][]string{"alias": {"gpt=big"}, "model-policy": {"gpt=p2c"}})
 	limits := map[string]quota.Limit{"gpt": {}}
 	tenants := []*tenant.Tenant{

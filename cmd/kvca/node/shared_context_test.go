@@ -16,7 +16,8 @@ import (
 
 const (
 	llamaContext = 4096
-	// llamaAnswerTime is longer than the queue's default wait, so that a second round outlasts that.
+	// llamaAnswerTime is longer than the queue's default timeout, so that the second round of
+	// requests waits for longer than that timeout.
 	llamaAnswerTime = 40 * time.Second
 )
 
@@ -28,8 +29,10 @@ type llamaFlags struct {
 	build          int
 }
 
-// llamaServer has four slots and counts four bytes as a token. All running requests fail when they overflow a shared context, unless the
-// build is one that pauses a request. Completions are the clients' requests, and chats are KVCA's tests, which take a second.
+// llamaServer is a fake llama.cpp server with four slots, which counts four bytes as a token. All
+// running requests fail when they overflow a shared context, unless the build is one that pauses a
+// request. Completions are the clients' requests. Chats are KVCA's test requests, which take a
+// second.
 type llamaServer struct {
 	llamaFlags
 	slots chan struct{}
@@ -38,7 +41,7 @@ type llamaServer struct {
 
 	mu      sync.Mutex
 	running map[*llamaTask]bool
-	// kept has the prompt of each idle slot that a request has named.
+	// kept has the prompt of each idle slot that a request has selected by its ID.
 	kept map[int]string
 }
 
@@ -130,7 +133,8 @@ func (s *llamaServer) begin(body []byte) (task *llamaTask, cached int) {
 	return task, cached
 }
 
-// sendTogether sends n prompts of so many tokens at once, to the nodes in turn. It returns how many rounds of answers they took.
+// sendTogether sends n prompts of the given length at once, to the nodes in turn. It returns how
+// many rounds of responses they took.
 func (f *operatedFleet) sendTogether(n, tokens int, members string) (rounds int) {
 	f.Helper()
 	began := time.Now()
@@ -171,8 +175,8 @@ func TestSharedContextDoesNotOverflowWithDefaultSettings(t *testing.T) {
 		two := f.addLlama("two", llamaFlags{restoresSlots: true})
 		start("backend: [one=$one, two=$two]")
 		f.sendTogether(6, 1500, "")
-		// Each server holds two. A check of its context drains a server, so one that begins between two
-		// admissions costs a further round. Each node has its own checks.
+		// Each server holds two of these prompts. A context check drains a server, so a check that
+		// begins between two admissions costs an extra round. Each node runs its own checks.
 		if rounds := f.sendTogether(12, 1500, `"max_tokens":32000,`); rounds < 3 || rounds > 4 {
 			f.Errorf("twelve long prompts took %d rounds, want 3, or 4 beside a check", rounds)
 		}
@@ -182,7 +186,8 @@ func TestSharedContextDoesNotOverflowWithDefaultSettings(t *testing.T) {
 		if n := one.overflows.Load() + two.overflows.Load(); n > 0 {
 			f.Errorf("%d requests failed", n)
 		}
-		// The short tests of several nodes can refill a slot for each other.
+		// With several nodes, one node's short test request can refill a slot that another node is
+		// checking.
 		if n := one.longTests.Load() + two.longTests.Load(); n > 0 && len(f.nodes) == 1 {
 			f.Errorf("servers that clear their idle slots got %d long tests", n)
 		}

@@ -39,7 +39,7 @@ func TestNodesFromTheSameFilesReturnToTheirOwnDefaultStateDirs(t *testing.T) {
 	if first.state.Path("") != shared || second.state.Path("") != shared+"-"+port {
 		t.Errorf("started in the other order, the nodes have %s and %s", first.state.Path(""), second.state.Path(""))
 	}
-	second.listeners.byFlag("listen").Close() // it drains, or has that port at another address
+	second.listeners.byFlag("listen").Close() // the node is draining, or listens on that port at another address
 	if third := open(address); len(third.drains.facts()) != 1 {
 		t.Error("a third node starts without the state of the second")
 	}

@@ -15,10 +15,11 @@ import (
 	"kvca/proxy/status/requestlog"
 )
 
-// overloadTime suffices to measure the thrashing, and for turns to reach the limit of a hold.
+// overloadTime is long enough for the node to detect thrashing, and for queued turns to reach their
+// maximum wait.
 const overloadTime = 8 * time.Minute
 
-// patientAgents stream, and name the default timeout of the SDKs.
+// patientAgents returns n agents that stream, and that send the SDKs' default timeout.
 func patientAgents(key string, n int) clientGroup {
 	return clientGroup{
 		key: key, clients: n, prompt: 12_000, answer: 12, followUps: 60, pause: time.Second, stream: true, isAgent: true, timeout: "600",
@@ -40,7 +41,8 @@ func (f *operatedFleet) heldTurns() (n int) {
 	return n
 }
 
-// awaitHeldTurns returns the status at a moment at which sessions have waited for longer than the first keep-alive.
+// awaitHeldTurns waits until session admission has queued a turn for longer than the first
+// keep-alive takes, and returns the status at that moment.
 func (f *operatedFleet) awaitHeldTurns(n *configured) clusterstatus.Status {
 	f.Helper()
 	for end := time.Now().Add(overloadTime); time.Now().Before(end); time.Sleep(time.Second) {
@@ -68,7 +70,7 @@ func (f *operatedFleet) expectNoFailure() {
 	}
 }
 
-func TestOverloadedAgentsTakeTurnsWithoutFlags(t *testing.T) {
+func TestSessionAdmissionStartsUnderOverloadWithoutFlags(t *testing.T) {
 	answers := make(map[string]int64)
 	for _, settings := range []string{"", "session_wait: 0", "stream_keepalive: 0", "stream_keepalive: 5m"} {
 		inOperatedFleet(t, func(f *operatedFleet) {
@@ -109,7 +111,7 @@ func TestStudyOnlyAgentsThatWillWaitAreHeld(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
 		tenants := []string{"others"}
 		for _, kind := range kinds {
-			tenants = append(tenants, kind.tenant+", class: 9") // its turns are the last to get a place
+			tenants = append(tenants, kind.tenant+", class: 9") // the lowest priority class, so its sessions are admitted last
 		}
 		f.writeKeys(tenants...)
 		n := f.startWithSmallCache(withKeys)
@@ -133,7 +135,7 @@ func TestStudyOnlyAgentsThatWillWaitAreHeld(t *testing.T) {
 	})
 }
 
-func TestStatusSaysThatAgentsTakeTurns(t *testing.T) {
+func TestStatusReportsActiveSessionAdmission(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
 		n := f.startWithSmallCache("")
 		if s := f.statusOf(n).Sessions; !s.Auto || s.WaitS != 600 || s.Models != nil {
@@ -186,7 +188,8 @@ func TestStudyStatusAdvisesHoldingWithItsCondition(t *testing.T) {
 	}
 }
 
-// A framework around an SDK may leave after 120 s without a token. Without turns, a first token takes about 3 s for each of these agents.
+// A framework around an SDK may disconnect after 120 s without a token. Without session admission,
+// the time to first token grows by about 3 s for each of these agents.
 func TestStudyUnsureAgentsGetTheirFirstTokenWithinTwoMinutes(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	for _, agents := range []int{10, 20, 30} {
@@ -214,7 +217,7 @@ func TestStudyUnsureAgentsGetTheirFirstTokenWithinTwoMinutes(t *testing.T) {
 
 func TestStudyHeldTurnThatArrivesAgainAtAnyNodeIsServedWithItsCopy(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
-	for gap, wantHeld := range map[time.Duration]bool{20 * time.Second: false, time.Second: true} { // a retry, and a trainer's samples
+	for gap, wantHeld := range map[time.Duration]bool{20 * time.Second: false, time.Second: true} { // a client's retry, and an RL trainer's samples of one prompt
 		inOperatedFleet(t, func(f *operatedFleet) {
 			first := f.startWithSmallCache("client_timeout: 10m")
 			entrance := f.entrance.Load()
@@ -263,7 +266,8 @@ func TestStudyQueueRefusesNoTurnThatAutoHasHeld(t *testing.T) {
 			f.keepSending(patientAgents("", 16))
 			f.awaitHeldTurns(n)
 			time.Sleep(30 * time.Second)
-			// All held turns come to the queue at once.
+			// Turning session admission off sends all its queued turns to the request queue at
+			// once.
 			f.edit(oneEngine + "max_active: 2\nsession_wait: 0\n" + settings)
 			time.Sleep(30 * time.Second)
 			refused := f.failed.Load()
@@ -276,7 +280,7 @@ func TestStudyQueueRefusesNoTurnThatAutoHasHeld(t *testing.T) {
 	}
 }
 
-func TestHeldTurnsAreServedWhenBodiesCrowdTheBudget(t *testing.T) {
+func TestQueuedTurnsAreServedWhenTheBodyBudgetRunsLow(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
 		n := f.startWithSmallCache("body_budget: 8MiB\nmax_body_bytes: 8MiB")
 		f.keepSending(patientAgents("", 10))
@@ -301,8 +305,9 @@ func (f *operatedFleet) beginUpload(bytes int) io.Closer {
 	return conn
 }
 
-// Each further agent makes the first tokens later, until no time is left for a hold.
-func TestHoldThatHasNoTimeLeftEndsAtItsLimit(t *testing.T) {
+// Each additional agent increases the time to first token, until the timeout leaves no time for
+// queueing.
+func TestSessionWaitWithNoTimeLeftIsCountedAsReachingItsLimit(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
 		n := f.startWithSmallCache("client_timeout: 2m")
 		f.keepSending(patientAgents("", 10))
@@ -362,9 +367,9 @@ func TestStudyQueuedRequestsDoNotCountTowardAConcurrencyLimit(t *testing.T) {
 	})
 }
 
-func TestShutdownAnswersTheTurnsThatAutoHolds(t *testing.T) {
+func TestShutdownRespondsToTurnsThatSessionAdmissionHasQueued(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
-		n := f.startWithSmallCache("drain_delay: 1m") // the running agents keep their places meanwhile
+		n := f.startWithSmallCache("drain_delay: 1m") // the running agents stay admitted meanwhile
 		f.keepSending(patientAgents("", 10))
 		f.awaitHeldTurns(n)
 		held := make(chan int, 1)
@@ -379,7 +384,7 @@ func TestShutdownAnswersTheTurnsThatAutoHolds(t *testing.T) {
 	})
 }
 
-func TestAutoHoldsNothingBesideANodeThatHoldsNothing(t *testing.T) {
+func TestAutoSessionAdmissionStaysOffIfAPeerHasItOff(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
 		f.startWithSmallCache("session_wait: 0")
 		n := f.start(oneEngine)
@@ -396,7 +401,7 @@ func TestAutoHoldsNothingBesideANodeThatHoldsNothing(t *testing.T) {
 	})
 }
 
-func TestHeldTurnIsFoundWhileItIsHeld(t *testing.T) {
+func TestQueuedTurnCanBeLookedUpWhileItWaits(t *testing.T) {
 	inOperatedFleet(t, func(f *operatedFleet) {
 		n := f.startWithSmallCache("")
 		f.keepSending(patientAgents("", 10))

@@ -28,7 +28,7 @@ func inVirtualCluster(t *testing.T, test func(*testing.T, virtualCluster)) {
 	})
 }
 
-// file returns a node's configuration with further settings.
+// file returns a node's configuration with additional settings.
 func (v virtualCluster) file(name, settings string) string {
 	return nodetest.NewConfig(v.network.Host(name), v.network.Host("a")).YAML() + settings
 }

@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// trainedEngine is an SGLang that answers with the version of its weights. Only an update says which that is.
+// trainedEngine is a fake SGLang whose responses contain the version of its weights. It reports
+// that version nowhere else, except in the response to an update.
 type trainedEngine struct {
 	mu           sync.Mutex
 	start        time.Time
@@ -73,7 +74,8 @@ func (f *operatedFleet) updateWeights(n *configured, query, step string, want in
 	}
 }
 
-// wantWeights checks that a node answers from these weights only, and with that many engines.
+// wantWeights checks that a node's responses come only from the weights of the given step, and from
+// the given number of engines.
 func (f *operatedFleet) wantWeights(n *configured, step string, engines int) {
 	f.Helper()
 	used := make(map[string]bool)
@@ -82,7 +84,7 @@ func (f *operatedFleet) wantWeights(n *configured, step string, engines int) {
 		if status != http.StatusOK || !strings.Contains(text, `"`+step+`"`) {
 			f.Fatalf("%s answered %d, want the weights %s: %s", n.Name(), status, step, text)
 		}
-		used[text] = true // it names the engine
+		used[text] = true // the text includes the engine's name
 	}
 	if len(used) != engines {
 		f.Errorf("%s has used %v, want %d engines", n.Name(), used, engines)

@@ -76,7 +76,7 @@ func TestWriteShowsEachPartAndInternalsOnlyAsDetails(t *testing.T) {
 	}
 }
 
-func TestWriteLosesNoWordAndPartsNoFigureInANarrowTerminal(t *testing.T) {
+func TestWriteDropsNoWordAndSplitsNoFigureInANarrowTerminal(t *testing.T) {
 	s := busy(3, 2)
 	s.Findings = []finding.Finding{{Kind: "slow_engine", Problem: strings.Repeat("It takes 22.0 s, not less. ", 20)}}
 	whole := written(t, s, Options{Details: true})
@@ -108,7 +108,7 @@ func TestShortCountTakesSixCharactersAtMost(t *testing.T) {
 	}
 }
 
-// busy is the status of a cluster with so many tenants and backends.
+// busy returns the status of a cluster with the given numbers of tenants and backends.
 func busy(tenants, backends int) *clusterstatus.Status {
 	s := &clusterstatus.Status{Node: "gw-1", Cluster: "kvca", Version: "1.2.3", Ready: true, Members: []state.Member{{Name: "gw-1", State: "alive", Link: "self"}}}
 	row := accounting.Row{Requests: 2670, Refused: 123_456, PromptTokens: 987_654_321, CachedShare: new(.794), FirstTokenP90: new(22020.), Waiting: 52, Share: new(1.)}

@@ -8,7 +8,7 @@ import (
 	"kvca/proxy/status/clusterstatus"
 )
 
-func TestUnreportedFiguresAreDashesAndEachNoteStandsOnce(t *testing.T) {
+func TestUnreportedFiguresAreDashesAndEachNoteAppearsOnce(t *testing.T) {
 	s := new(clusterstatus.Status)
 	for _, id := range []string{"a", "b"} {
 		status := backend.Status{ID: id, Health: "healthy", LoadUnknown: true, KVUsageUnknown: true}

@@ -12,7 +12,8 @@ import (
 
 func january(day int) time.Time { return time.Date(2030, 1, day, 0, 0, 0, 0, time.UTC) }
 
-// dailyLines returns a node's line for noon of each of the days, numbered from first. The node has started on the first of January.
+// dailyLines returns one access log line for noon on each of the days, with sequence numbers from
+// first. The node started on the first of January.
 func dailyLines(node string, clusterSize, first int, days ...int) (log string) {
 	for i, day := range days {
 		log += fmt.Sprintf("time=2030-01-%02dT12:00:00.000Z kept=sample", day)

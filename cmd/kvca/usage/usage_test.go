@@ -39,7 +39,8 @@ func answered(tenant string, prompt, cached, output int64) observe.Record {
 	}
 }
 
-// logged returns what a node of 0.13.0 writes for the records: lines without its name and without numbers.
+// logged returns what a node of 0.13.0 writes for the records: lines without the node's name and
+// without sequence numbers.
 func logged(t testing.TB, format string, records ...observe.Record) string {
 	return loggedBy(t, "", format, records...)
 }
@@ -62,8 +63,8 @@ func loggedBy(t testing.TB, node, format string, records ...observe.Record) stri
 	return text.String()
 }
 
-// requests returns records of 100 prompt, 60 cached and 17 output tokens. All have one request ID, as a client may send it, and differ
-// only in the microseconds of their duration.
+// requests returns records of 100 prompt, 60 cached and 17 output tokens. All have the same request
+// ID, which a client can cause, and differ only in the microseconds of their duration.
 func requests(count int) (records []observe.Record) {
 	for i := range count {
 		r := answered("acme", 100, 60, 17)
@@ -118,7 +119,7 @@ func TestAnyNameHasItsOwnRowInBothFormats(t *testing.T) {
 	})
 }
 
-func TestLogReadsAlikeHoweverItWasSaved(t *testing.T) {
+func TestLogGivesTheSameReportHoweverItWasSaved(t *testing.T) {
 	clean := loggedBy(t, "gw-1", accesslog.JSON, requests(5000)...) // more than a chunk
 	wide, _ := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(clean)
 	want := sum(t, byTenant, clean)
@@ -192,7 +193,7 @@ func TestUnreadableLogFailsBesideAPlainOneAndSaysWhatToDo(t *testing.T) {
 	}
 }
 
-func TestDamageCostsOnlyItsLineAndIsNamed(t *testing.T) {
+func TestDamagedLineIsSkippedAndReported(t *testing.T) {
 	lines := slices.Collect(strings.Lines(logged(t, accesslog.JSON, requests(100)...)))
 	good := lines[3]
 	damages := []string{"garbage\n", strings.Replace(good, "2030-01-31", "2030-13-31", 1), strings.Replace(good, "acme", strings.Repeat("a", maxNameBytes+1), 1)}
@@ -236,7 +237,7 @@ func TestCancelledStreamIsBilledByWhatWasExpectedCached(t *testing.T) {
 	}
 }
 
-func TestDaysAndPeriodsAreThoseOfTheZone(t *testing.T) {
+func TestDaysAndPeriodsUseTheTimeZone(t *testing.T) {
 	var records []observe.Record
 	for hour := range 72 {
 		r := answered("acme", 1, 0, 1)
@@ -326,7 +327,7 @@ func TestWholeLineWinsOverItsTruncatedCopy(t *testing.T) {
 	}
 }
 
-func TestSequenceNumbersTellEqualRequestsApart(t *testing.T) {
+func TestSequenceNumbersDistinguishEqualRequests(t *testing.T) {
 	if got := sum(t, byTenant, loggedBy(t, "gw-1", accesslog.JSON, slices.Repeat(requests(1), 3)...)); got.Rows[0].Tokens != tokensOf(3) || got.Warnings != nil {
 		t.Errorf("%+v", got)
 	}
@@ -451,7 +452,7 @@ func TestShortcutsAgreeWithTheStandardLibrary(t *testing.T) {
 	})
 }
 
-func TestLineBehindATornOneTakesNoneOfItsFields(t *testing.T) {
+func TestLineAfterATruncatedOneInheritsNoFields(t *testing.T) {
 	torn, _, _ := strings.Cut(logged(t, accesslog.Text, answered("acme", 1, 0, 1)), "status=")
 	got := sum(t, byTenant, torn+logged(t, accesslog.Text, answered("", 100, 60, 17)))
 	if want := []Row{{Names: []string{""}, Tokens: tokensOf(1)}}; !reflect.DeepEqual(got.Rows, want) {

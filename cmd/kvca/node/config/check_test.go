@@ -11,7 +11,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-func TestCheckWarnsOfSettingsThatDoNotDoWhatWasMeant(t *testing.T) {
+func TestCheckWarnsOfLikelyMistakesInSettings(t *testing.T) {
 	for _, c := range []struct{ tenant, node, want string }{
 		{"class: 1", "max_active: 0", "class or weight of chat has no effect"},
 		{"class: 1", "max_active: 4", ""},
@@ -46,9 +46,9 @@ func TestCheckWarnsOfSettingsThatDoNotDoWhatWasMeant(t *testing.T) {
 	}
 }
 
-// A plain node has no port that a stranger could join it through. Each way in which the
-// documentation starts a cluster opens them.
-func TestClusterPortsAreOpenOnlyWherePeersAreAskedFor(t *testing.T) {
+// By default, a node has no port through which a stranger could join it. Every documented way to
+// start a cluster opens those ports.
+func TestClusterPortsOpenOnlyIfAClusterIsConfigured(t *testing.T) {
 	secret := simtest.WriteFile(t, "secret", strings.Repeat("x", 32)+"\n")
 	for _, c := range []struct {
 		name string
@@ -78,8 +78,8 @@ func TestClusterPortsAreOpenOnlyWherePeersAreAskedFor(t *testing.T) {
 	}
 }
 
-// Cluster ports without a secret lead past the admin token and the API keys.
-func TestClusterPortsThatLeadPastOtherGuardsAreWarnedOf(t *testing.T) {
+// Cluster ports without a secret would let anyone bypass the admin token and the API keys.
+func TestClusterPortsThatBypassAuthenticationCauseAWarning(t *testing.T) {
 	token := simtest.WriteFile(t, "admin.token", strings.Repeat("x", 32)+"\n")
 	keys := simtest.WriteFile(t, "keys.yaml", "tenants: [{name: acme, keys: [\"sha256:"+strings.Repeat("0", 64)+"\"]}]\n")
 	secret := simtest.WriteFile(t, "secret", strings.Repeat("x", 32)+"\n")

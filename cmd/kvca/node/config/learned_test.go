@@ -9,7 +9,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-func TestEachOptionIsTheHostsOwnOrLearnedOrCompared(t *testing.T) {
+func TestEachOptionIsPerHostOrLearnedOrCompared(t *testing.T) {
 	for _, o := range Options() {
 		lists := 0
 		for _, names := range [][]string{hostOptions, learnedOptions, comparedOptions} {
@@ -57,7 +57,8 @@ func loadFlags(t *testing.T, flags ...map[string][]string) *Settings {
 	return s
 }
 
-// effectOf leaves out how the settings came about, and their clocks.
+// effectOf returns the settings without their origins, warnings, clock and random generator, so
+// that they can be compared.
 func effectOf(s *Settings) Settings {
 	effect := *s
 	effect.given, effect.origins, effect.learned, effect.Warnings = nil, nil, Learned{}, nil
@@ -65,7 +66,7 @@ func effectOf(s *Settings) Settings {
 	return effect
 }
 
-func TestLearnedValuesActAsGivenOnesAndCanBeTakenBack(t *testing.T) {
+func TestLearnedValuesActLikeConfiguredOnesAndCanBeWithdrawn(t *testing.T) {
 	for _, name := range learnedOptions {
 		if learnedExamples[name] == nil {
 			t.Errorf("--%s needs a value in learnedExamples", name)

@@ -9,7 +9,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// A new option with a word for its default joins this test by itself.
+// The test automatically covers a new option whose default is a word.
 func TestEachDefaultMayBeWrittenInCapitals(t *testing.T) {
 	for _, o := range Options() {
 		if o.def == "" || o.Name == "cluster-name" || o.Placeholder == "DURATION" && strings.HasSuffix(o.def, "m") { // 10M is ambiguous
@@ -25,7 +25,7 @@ func TestEachDefaultMayBeWrittenInCapitals(t *testing.T) {
 	}
 }
 
-func TestWordsChangeTheirCaseAndNamesKeepIt(t *testing.T) {
+func TestKeywordsAreLowercasedAndNamesKeepTheirCase(t *testing.T) {
 	for typed, want := range map[string]string{
 		"max_active: AUTO":                     "auto",
 		"policy: Cache_Aware":                  "cache_aware",
@@ -45,7 +45,7 @@ func TestWordsChangeTheirCaseAndNamesKeepIt(t *testing.T) {
 	}
 }
 
-func TestBackendsWordsMayBeWrittenInCapitals(t *testing.T) {
+func TestBackendKeywordsAreCaseInsensitive(t *testing.T) {
 	text := "backend: {id: GPU, url: http://a:1, role: Prefill, kv_transfer: NIXL, events: AUTO, lockstep: Host}\ndiscover: dns://b:1?scheme=HTTPS&interval=5S&role=Decode"
 	s, err := Load(Sources{File: simtest.WriteFile(t, "kvca.yaml", text)})
 	if err != nil {

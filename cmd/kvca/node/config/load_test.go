@@ -14,7 +14,7 @@ import (
 	"kvca/state"
 )
 
-// envIs stands for an environment.
+// envIs returns a fake environment with the given variables.
 func envIs(m map[string]string) func(string) (string, bool) {
 	return func(name string) (string, bool) { v, ok := m[name]; return v, ok }
 }
@@ -52,7 +52,7 @@ func TestFlagBeatsEnvironmentBeatsFileBeatsDefault(t *testing.T) {
 	}
 }
 
-func TestEveryFaultIsReportedAtOnceWithItsPlace(t *testing.T) {
+func TestAllErrorsAreReportedTogetherWithTheirLocations(t *testing.T) {
 	file := simtest.WriteFile(t, "kvca.yaml", `listen: 8080
 lisen: ":1"
 block-size: 512
@@ -93,7 +93,7 @@ body_budget: 1MiB
 	golden(t, "testdata/faults.txt", strings.Join(text, "\n")+"\n")
 }
 
-func TestFileIsCheckedWhereItDoesNotCount(t *testing.T) {
+func TestFileValueIsValidatedEvenIfAFlagOverridesIt(t *testing.T) {
 	file := simtest.WriteFile(t, "kvca.yaml", "ttl: soon\n")
 	_, err := Load(Sources{Flags: map[string][]string{"ttl": {"1m"}}, Env: nil, File: file})
 	if err == nil || !strings.Contains(err.Error(), file+`:1: ttl: "soon"`) {
@@ -101,7 +101,7 @@ func TestFileIsCheckedWhereItDoesNotCount(t *testing.T) {
 	}
 }
 
-func TestFilesThatAreNoConfiguration(t *testing.T) {
+func TestMalformedConfigurationFilesAreRejected(t *testing.T) {
 	for text, want := range map[string]string{
 		"listen: [":                  ":1: invalid YAML",
 		"- listen":                   ":1: the file contains a list",
@@ -127,7 +127,7 @@ func TestFilesThatAreNoConfiguration(t *testing.T) {
 	}
 }
 
-func TestIDsOfBackendsThatAreNone(t *testing.T) {
+func TestInvalidBackendIDsAreRejected(t *testing.T) {
 	const want = "want 1 to 128 letters"
 	for name, src := range map[string]Sources{
 		"flag":     {Flags: map[string][]string{"backend": {"*=http://a:1"}}},
@@ -182,7 +182,7 @@ func TestPairsAndFieldsByModel(t *testing.T) {
 	}
 }
 
-func TestPairsThatAreNone(t *testing.T) {
+func TestInvalidPairsAreRejected(t *testing.T) {
 	for name, values := range map[string][]string{
 		"alias":        {"a"},
 		"model-policy": {"=cost"},
@@ -241,7 +241,7 @@ func TestLongConfigurationIsWarnedOf(t *testing.T) {
 	}
 }
 
-func TestMoreBackendsThanANodeKnowsAreRefused(t *testing.T) {
+func TestTooManyBackendsAreRejected(t *testing.T) {
 	for extra, refused := range []bool{false, true} {
 		s := newSettings()
 		s.Simulate, s.Backends = 1, make([]backend.Config, state.MaxBackends-1+extra)
@@ -282,7 +282,7 @@ func TestMisspeltVariableOfAProtectionIsRefused(t *testing.T) {
 	for name, want := range map[string]string{
 		"KVCA_KEY_FILE": "KVCA_KEYS_FILE", "KVCA_ADMIN_TOKEN": "KVCA_ADMIN_TOKEN_FILE", "KVCA_TLS_CLIENTCA": "KVCA_TLS_CLIENT_CA",
 		"KVCA_HASH_KEY": "", // its file is set, and a template may have read it
-		"KVCA_API_KEY":  "", // a client's
+		"KVCA_API_KEY":  "", // this variable is meant for clients
 	} {
 		err := s.CheckUnknownVariables([]string{name + "=geheim"})
 		if (err == nil) != (want == "") || err != nil && (!strings.Contains(err.Error(), "want "+want) || strings.Contains(err.Error(), "geheim")) {

@@ -17,7 +17,7 @@ func TestTooLongDurationSaysHowABareNumberIsRead(t *testing.T) {
 	}
 }
 
-func TestShownSizesReadBack(t *testing.T) {
+func TestFormattedSizesParseToTheSameValue(t *testing.T) {
 	for _, n := range []int64{0, 1, 1023, 1024, 1536, 96 << 20, 3 << 30} {
 		text := strings.TrimSuffix(FormatSize(n), " bytes")
 		if got, err := document.Size(text); err != nil || got != n {

@@ -77,7 +77,7 @@ func TestPeersBackendsAreLearnedByNodesThatHaveNone(t *testing.T) {
 func TestClusterPortsBeyondLoopbackNeedASecret(t *testing.T) {
 	secret := simtest.WriteFile(t, "secret", strings.Repeat("x", 32)+"\n")
 	agents := simtest.WriteFile(t, "agents", "gpu-host "+strings.Repeat("x", 32)+" gpu-1\n")
-	// These files hold no certificate, which is a fault of its own.
+	// These files contain no certificate, which is a separate error.
 	certificates := fmt.Sprintf("cluster_cert: %s\ncluster_key: %[1]s\ncluster_ca: %[1]s\n", secret)
 	for file, refused := range map[string]string{
 		"gossip: 10.0.0.5:7946":                                 "gossip",

@@ -8,7 +8,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-func TestEventsOfVariablesAreCutAtCommas(t *testing.T) {
+func TestEventsVariableIsSplitAtCommas(t *testing.T) {
 	s, err := Load(Sources{Env: func(name string) (string, bool) {
 		v, ok := map[string]string{
 			"KVCA_EVENTS": "a=tcp://h:1,tcp://h:2,b=auto,c=bind:tcp://0.0.0.0:3",
@@ -28,7 +28,7 @@ func TestEventsOfVariablesAreCutAtCommas(t *testing.T) {
 	}
 }
 
-func TestIndexSettingsThatDoNothingAreFaults(t *testing.T) {
+func TestIndexSettingsWithoutEffectAreRejected(t *testing.T) {
 	agents := simtest.WriteFile(t, "agents", "host a-token-of-more-than-16-bytes a\n")
 	for _, c := range []struct {
 		flags map[string][]string

@@ -47,9 +47,9 @@ func TestOptionsAreWellFormed(t *testing.T) {
 	}
 }
 
-// What the table calls a default is what the parts call one: whoever builds a
-// node without the command line gets the same.
-func TestDefaultsAreThoseOfTheParts(t *testing.T) {
+// The defaults in the table of options must equal the defaults of the packages, so that a node that
+// is built without the command line gets the same settings.
+func TestOptionDefaultsMatchThePackagesDefaults(t *testing.T) {
 	s, err := defaultSettings()
 	if err != nil {
 		t.Fatal(err)
@@ -73,10 +73,10 @@ func TestDefaultsAreThoseOfTheParts(t *testing.T) {
 	}
 }
 
-// defaultSettings are the settings of a node that nothing was configured for.
+// defaultSettings returns the settings of a node without any configuration.
 func defaultSettings() (*Settings, error) { return Load(Sources{}) }
 
-func TestABadPathPrefixIsOneFault(t *testing.T) {
+func TestInvalidPathPrefixGivesOneError(t *testing.T) {
 	_, err := Load(Sources{Flags: map[string][]string{"path-prefix": {"llm"}}})
 	if faults, _ := err.(Faults); len(faults) != 1 {
 		t.Errorf("want one fault, got: %v", err)

@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-// fakeHost has a route to each network of its own, and to nothing else.
+// fakeHost is a host that has a route to each of its own networks, and to nothing else.
 type fakeHost []netip.Prefix
 
 func (h fakeHost) resolve(_ context.Context, join string) (all []netip.Addr) {
@@ -35,7 +35,7 @@ func (h fakeHost) sourceFor(_ context.Context, peer netip.Addr) (netip.Addr, boo
 	return netip.Addr{}, false
 }
 
-// addresses has Docker's network on Docker's bridge.
+// addresses lists the host's addresses, with Docker's network on the interface docker0.
 func (h fakeHost) addresses() (all []hostAddress, err error) {
 	for _, own := range h {
 		name := "eth0"
@@ -47,7 +47,7 @@ func (h fakeHost) addresses() (all []hostAddress, err error) {
 	return all, nil
 }
 
-// sandboxedHost may not list its interfaces.
+// sandboxedHost is not allowed to list its interfaces.
 type sandboxedHost struct{ fakeHost }
 
 func (sandboxedHost) addresses() ([]hostAddress, error) { return nil, syscall.EAFNOSUPPORT }

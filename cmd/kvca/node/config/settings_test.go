@@ -10,7 +10,7 @@ import (
 	"kvca/router"
 )
 
-func TestListsOfOptionsThatAreNotComparedNameRealOnes(t *testing.T) {
+func TestOptionListsContainOnlyExistingOptions(t *testing.T) {
 	for _, name := range slices.Concat(hostOptions, learnedOptions, comparedOptions, comparedApart) {
 		if !slices.ContainsFunc(Options(), func(o *Option) bool { return isAmong([]string{name}, o.Name) }) {
 			t.Errorf("there is no option %s", name)

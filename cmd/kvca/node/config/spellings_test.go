@@ -11,7 +11,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// Each text is one that other programs or people's habits make of a setting.
+// Each text is a way in which other programs or people commonly write a setting.
 func TestSettingsAsPeopleWriteThem(t *testing.T) {
 	for text, is := range map[string]func(*Settings) bool{
 		"debug_headers: True":                         func(s *Settings) bool { return s.Proxy.DebugHeaders },

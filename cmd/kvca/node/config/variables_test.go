@@ -53,7 +53,7 @@ func TestCheckRefusesAVariableAsAnySecret(t *testing.T) {
 	} {
 		flags["listen"], flags["admin"] = []string{"127.0.0.1:0"}, []string{"127.0.0.1:0"}
 		s, err := Check(Sources{Flags: flags})
-		// A keys file with a refused entry still applies.
+		// A keys file with a rejected entry is still loaded.
 		if got := fmt.Sprint(err, s.Warnings); !strings.Contains(got, "contains the name of a variable") || err == nil && flags["keys-file"] == nil {
 			t.Errorf("%s: got %s", name, got)
 		}

@@ -27,7 +27,7 @@ func encode(entries []keyring.Entry, lastFile string) []byte {
 	return bytes.Join(j.file(lastFile), nil)
 }
 
-func TestFormatOne(t *testing.T) {
+func TestFormatVersionOneStillOpens(t *testing.T) {
 	s, err := decode([]byte(formatOne))
 	if written := encode(formatOneEntries, ""); err != nil || !slices.Equal(s.entries, formatOneEntries) || string(written) != formatOne {
 		t.Errorf("read %+v with the error %v, and wrote\n%s", s, err, written)

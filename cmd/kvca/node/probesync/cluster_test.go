@@ -26,11 +26,11 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP) // the first call must come outside of virtual time
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP) // the first call must be outside the synctest bubble
 	m.Run()
 }
 
-// engine is a vLLM that computes for other clients, and has a model of its own.
+// engine is a fake vLLM that is busy with other clients' requests. Each engine has its own model.
 type engine struct {
 	id              string
 	host            *simtest.Host
@@ -76,7 +76,7 @@ func (e *engine) kill() {
 	e.server.Close()
 }
 
-// world is whole nodes before engines that the first node owns.
+// world has complete nodes in front of engines that the first node owns.
 type world struct {
 	t       *testing.T
 	nodes   []*simtest.Host
@@ -84,7 +84,7 @@ type world struct {
 	client  *http.Client
 
 	mu     sync.Mutex
-	logged map[logLine]time.Time // the first of each
+	logged map[logLine]time.Time // when each line was first logged
 }
 
 type logLine struct{ node, message, backend string }
@@ -117,7 +117,7 @@ func (l nodeLog) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// inWorld runs a test in virtual time. Without shares, each node makes all probes itself.
+// inWorld runs a test in virtual time. If shares is false, each node makes all probes itself.
 func inWorld(t *testing.T, nodes, engines int, shares bool, test func(w *world)) {
 	simtest.Test(t, func(t *testing.T) {
 		network := simtest.NewNetwork(1)
@@ -147,7 +147,7 @@ func inWorld(t *testing.T, nodes, engines int, shares bool, test func(w *world))
 		}()
 		for _, host := range w.nodes {
 			n := w.openNode(host, backends, shares)
-			running.Go(func() { _ = n.Run(ctx) })   // it may complain of the closed network
+			running.Go(func() { _ = n.Run(ctx) })   // Run may fail because the network is closed
 			time.Sleep(123456789 * time.Nanosecond) // so that the nodes' timers differ
 		}
 		time.Sleep(8 * time.Second)
@@ -193,7 +193,8 @@ func TestClusterScrapesAsOftenAsOneNode(t *testing.T) {
 type fault struct {
 	name, message string
 	cause         func(w *world, e *engine)
-	// longest is the most that eight nodes need if each makes all probes itself, measured over 1,200 failures.
+	// longest is the longest detection time of eight nodes that each make all probes themselves,
+	// measured over 1,200 failures.
 	longest time.Duration
 }
 
@@ -215,8 +216,9 @@ func (w *world) hangScheduler(e *engine) {
 	}()
 }
 
-// timeToNotice lets each engine fail at another moment within two seconds. It returns how long it took until all nodes had
-// noticed: the mean over the engines, and the longest. A frozen owner stops as the first engine fails, and need not notice.
+// timeToNotice lets each engine fail at a different moment within two seconds. It returns how long
+// it took until all nodes had noticed: the mean over the engines, and the longest. A frozen owner
+// stops as the first engine fails, and need not notice.
 func timeToNotice(t *testing.T, f fault, nodes int, shares, freezesOwner bool) (mean, worst time.Duration) {
 	const engines = 24
 	inWorld(t, nodes, engines, shares, func(w *world) {

@@ -10,7 +10,7 @@ func frame(position, receivers uint64, observation string) []byte {
 	return append(binary.AppendUvarint(binary.AppendUvarint(b, position), receivers), observation...)
 }
 
-func TestReadFrameRefusesImpossiblePlaces(t *testing.T) {
+func TestReadFrameRejectsOutOfRangePositions(t *testing.T) {
 	if key, o, ok := readFrame(frame(2, 63, "body")); !ok || key != 77 || o.Place != 2 || o.Nodes != 64 || string(o.Body) != "body" {
 		t.Errorf("got the key %d and %+v, ok: %t", key, o, ok)
 	}

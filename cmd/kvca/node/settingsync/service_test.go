@@ -24,7 +24,7 @@ type unsharedKeys struct{}
 func (unsharedKeys) Shares() bool                      { return false }
 func (unsharedKeys) SetPeerShares(*cluster.Peer, bool) {}
 
-// testNode learns, unless it is n0. Its links have no secret.
+// testNode learns its settings from its peers, unless it is n0. Its links have no secret.
 type testNode struct {
 	simcluster.Node
 	service *Service
@@ -111,8 +111,8 @@ func TestDocumentThatDoesNotMatchItsDigestIsNotApplied(t *testing.T) {
 	})
 }
 
-// A node of release 0.14.0 sends two reports, and takes a peer without shares_keys for a node of an
-// older release, to which it sends all tenants.
+// A node of release 0.14.0 sends two reports. It treats a peer without shares_keys as a node of an
+// older release, and sends that peer all tenants.
 func TestOffersAreCompatibleWithTheLastRelease(t *testing.T) {
 	if o := readOffer([]byte(`{"shares_keys":true,"reports":[{"undecided":true},{}]}`)); o == nil || !o.SharesKeys || !o.Reports[0].IsUndecided {
 		t.Errorf("read %+v", o)

@@ -77,7 +77,7 @@ func TestAFullDiskLeavesThePreviousFile(t *testing.T) {
 
 func TestWriteReplacesNoFileThatAppearedAfterTheStart(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state")
-	os.WriteFile(path, nil, 0o600) // in place of the directory
+	os.WriteFile(path, nil, 0o600) // a file where the directory should be
 	d := mustOpen(t, path, cluster("kvca"))
 	os.Remove(path)
 	os.Mkdir(path, 0o700)

@@ -13,7 +13,8 @@ import (
 	"github.com/openai/openai-go/v3/option"
 )
 
-// startFragileFleet has eight engines. The first request that one gets crashes it, and it answers 500 from then on.
+// startFragileFleet starts eight engines. Each crashes on its first request, and responds with 500
+// from then on.
 func startFragileFleet(t *testing.T) (g *gateway, crashed *atomic.Int64) {
 	crashed = new(atomic.Int64)
 	var urls []string
@@ -53,7 +54,7 @@ func TestCallWithDefaultRetriesCrashesThreeEnginesAtMost(t *testing.T) {
 		},
 	} {
 		g, crashed := startFragileFleet(t)
-		if err := call(g); err == nil || crashed.Load() < 2 || crashed.Load() > 3 { // a repeat may meet an engine that has crashed already
+		if err := call(g); err == nil || crashed.Load() < 2 || crashed.Load() > 3 { // a retry may reach an engine that has already crashed
 			t.Errorf("one call of %s's SDK crashed %d engines, want 2 or 3; its error: %v", vendor, crashed.Load(), err)
 		}
 	}

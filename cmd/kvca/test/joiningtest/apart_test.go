@@ -10,7 +10,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-func TestJoinedNodeKeepsTenantsApartAsItsSourceDoes(t *testing.T) {
+func TestJoinedNodeIsolatesTenantsAsItsSourceDoes(t *testing.T) {
 	inWorld(t, 1, func(w *world) {
 		var tenants []settings
 		for _, name := range []string{"acme", "beta"} {
@@ -47,7 +47,7 @@ func TestJoinedNodeKeepsTenantsApartAsItsSourceDoes(t *testing.T) {
 	})
 }
 
-func TestJoinedNodeWithoutItsSourcesClientAuthorityServesNoClient(t *testing.T) {
+func TestJoinedNodeWithoutItsSourcesClientCAServesNoClient(t *testing.T) {
 	cert, key, ca := simtest.CertificateFiles(t)
 	inWorld(t, 1, func(w *world) {
 		w.startReady("a", settings{"backend": w.engines("e1"), "tls_cert": cert, "tls_key": key, "tls_client_ca": ca})

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-func TestRulesAndBackendsOutliveTheirSourceAndAreHandedOn(t *testing.T) {
+func TestSettingsAndBackendsOutliveTheirSourceAndArePassedOn(t *testing.T) {
 	inWorld(t, 20, func(w *world) {
 		file := settings{"backend": w.engines("e1", "e2"), "keys_file": w.keys("acme"), "alias": settings{"gpt": "m"}}
 		a := w.startReady("a", file)
@@ -28,7 +28,7 @@ func TestRulesAndBackendsOutliveTheirSourceAndAreHandedOn(t *testing.T) {
 		c.wantChat("", "m", 401)
 		w.wantIn("the finding", c.finding("no_live_source"), "the backends (e1, e2)", "the settings", "from a")
 
-		a = w.start("a", nil) // its flags are lost
+		a = w.start("a", nil) // restarted without its flags
 		a.wantChat("acme", "gpt", 200)
 		a.leave()
 		delete(file, "keys_file")
@@ -41,7 +41,7 @@ func TestRulesAndBackendsOutliveTheirSourceAndAreHandedOn(t *testing.T) {
 	})
 }
 
-func TestSourceThatHasNotAnsweredWithdrawsNothing(t *testing.T) {
+func TestBackendsStayWhileDiscoveryFailsAfterARestart(t *testing.T) {
 	inWorld(t, 21, func(w *world) {
 		engines := w.engines("e1", "e2", "e3")
 		file := settings{"backend": engines[:1], "discover": []string{"file:" + w.write("found.yaml", engines[1:])}}
@@ -105,7 +105,7 @@ func TestEnginesThatHaveNeverWorkedOutliveTheirSourceToo(t *testing.T) {
 	})
 }
 
-func TestDepartedNodesListEndsOnlyBesideOneOfTheSameEngines(t *testing.T) {
+func TestDepartedNodesBackendsAreReplacedOnlyByAnOverlappingList(t *testing.T) {
 	inWorld(t, 22, func(w *world) {
 		engines := w.engines("e1", "e2", "e3", "e4")
 		w.startReady("a", settings{"backend": engines[:2]})
@@ -128,7 +128,7 @@ func TestDepartedNodesListEndsOnlyBesideOneOfTheSameEngines(t *testing.T) {
 	})
 }
 
-func TestBackendAddedByCommandEndsNoKeptList(t *testing.T) {
+func TestBackendAddedByCommandDoesNotReplaceLearnedBackends(t *testing.T) {
 	inWorld(t, 23, func(w *world) {
 		a := w.startReady("a", settings{"backend": w.engines("e1")})
 		b := w.startReady("b", nil)
@@ -181,7 +181,7 @@ func TestStartingNodeUsesNoDrainedOrRemovedBackend(t *testing.T) {
 			a := w.startReady("a", settings{"backend": engines})
 			a.admin(http.MethodPost, "/backends/drained/drain", nil)
 			a.admin(http.MethodDelete, "/backends/removed", nil)
-			time.Sleep(10 * time.Second) // gossip has stopped telling of them
+			time.Sleep(10 * time.Second) // by now, gossip no longer repeats these commands
 			b := w.start("b", own)
 			var clients sync.WaitGroup
 			for i := range 40 {
@@ -207,7 +207,7 @@ func TestUndrainAtAStartingNodeWinsOverTheClustersDrain(t *testing.T) {
 			a.admin(http.MethodPost, "/backends/e1/"+command, nil)
 		}
 		time.Sleep(10 * time.Second)
-		w.network.SetStreams(20*time.Millisecond, 0) // the command comes before the peers are heard
+		w.network.SetStreams(20*time.Millisecond, 0) // the command arrives before the node hears from its peers
 		w.start("b", file).admin(http.MethodPost, "/backends/e1/undrain", nil)
 		time.Sleep(5 * time.Second)
 		if health := a.status().Backends[0].Health; health != "healthy" {
@@ -225,7 +225,7 @@ func TestNodeIsNotReadyWhileAnEngineOfAModelRefusesItsKey(t *testing.T) {
 		}
 		backends := []settings{w.engine("open", "m", ""), guarded("same", "m")}
 		w.startReady("a", settings{"backend": backends, "keys_file": w.keys("acme")})
-		b := w.startReady("b", nil) // it lacks an engine, and no model
+		b := w.startReady("b", nil) // it can't use one engine, but still has every model
 
 		large := guarded("large", "large")
 		w.configure("a", settings{"backend": append(backends, large), "keys_file": w.keys("acme")})

@@ -24,12 +24,12 @@ func TestNodeWithBackendsAndNoKeysFileLearnsOnlyTheTenants(t *testing.T) {
 	})
 }
 
-func TestOpenNodeClosesWhenItsClusterGetsKeys(t *testing.T) {
+func TestNodeWithoutKeysRejectsAnonymousClientsOnceItsClusterHasKeys(t *testing.T) {
 	for name, secret := range map[string]bool{"with a secret": true, "without a secret": false} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, 6, func(w *world) {
 				keyless, withKey := 401, 200
-				if !secret { // tenants can't pass
+				if !secret { // without a secret, the nodes don't share their tenants
 					w.common["cluster_secret_file"] = nil
 					keyless, withKey = 503, 503
 				}
@@ -87,7 +87,7 @@ func TestNodesThatRestartBeforeTheirSourceStayClosed(t *testing.T) {
 	})
 }
 
-func TestLearningNodesOfAClusterWithoutKeysOpen(t *testing.T) {
+func TestLearningNodesServeClientsInAClusterWithoutKeys(t *testing.T) {
 	inWorld(t, 14, func(w *world) {
 		learns := settings{"backend": w.engines("e1"), "learn_settings": true}
 		for _, w.seeds = range [][]string{nil, {"a"}} { // the first node of a new cluster
@@ -105,7 +105,7 @@ func TestLearningNodesOfAClusterWithoutKeysOpen(t *testing.T) {
 		time.Sleep(time.Second)
 		nodes[0].kill()
 		nodes[1].leave()
-		w.start("b", learns).wantChat("", "m", 200) // c says that no key is needed
+		w.start("b", learns).wantChat("", "m", 200) // c reports that no key is needed
 	})
 }
 

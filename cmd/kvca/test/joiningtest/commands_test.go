@@ -27,7 +27,7 @@ func withWeight(entry settings, weight int) settings {
 	return entry
 }
 
-// wantWeights checks the backends of all nodes, as in "e1:1 e2:3".
+// wantWeights checks the backends and their weights on all nodes. want has the form "e1:1 e2:3".
 func (w *world) wantWeights(when, want string) {
 	w.t.Helper()
 	time.Sleep(editTime)
@@ -129,7 +129,7 @@ func TestRemovalLastsWhileANodeThatListsTheBackendIsDown(t *testing.T) {
 	})
 }
 
-func TestAdditionOfAListedBackendOverrulesOnlyOtherSettings(t *testing.T) {
+func TestAddingAListedBackendOverridesTheFilesOnlyIfItsSettingsDiffer(t *testing.T) {
 	inWorld(t, 53, func(w *world) {
 		e := w.engines("e1", "e2")
 		w.roll(e...)

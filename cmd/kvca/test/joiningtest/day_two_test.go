@@ -10,7 +10,7 @@ import (
 	"kvca/proxy/status/requestlog"
 )
 
-func TestAnyNodeTellsWhenAKeyWasLastUsedOnAnother(t *testing.T) {
+func TestAnyNodeReportsAKeysLastUseOnAnotherNode(t *testing.T) {
 	inWorld(t, 1, func(w *world) {
 		keys := settings{"tenants": []settings{{"name": "acme", "keys": []settings{
 			{"hash": nodetest.KeyHash("old"), "note": "old"}, {"hash": nodetest.KeyHash("new"), "note": "new"}, {"hash": nodetest.KeyHash("spare"), "note": "spare"},

@@ -105,7 +105,7 @@ func TestAnEditOnAnyNodeChangesOnlyItsEntries(t *testing.T) {
 	})
 }
 
-func TestNoStartGivesAccessBack(t *testing.T) {
+func TestStartingANodeNeverRestoresARevokedKey(t *testing.T) {
 	inKeyed(t, 51, func(k *keyed) {
 		a := k.startReady("a", k.files("a", "good", "leaked"))
 		c := k.startReady("c", nil)
@@ -124,7 +124,7 @@ func TestNoStartGivesAccessBack(t *testing.T) {
 	})
 }
 
-func TestANodeThatJoinsDoesNotOpenTheCluster(t *testing.T) {
+func TestJoiningNodeDoesNotEnableAnonymousAccess(t *testing.T) {
 	inKeyed(t, 60, func(k *keyed) {
 		k.startReady("a", k.files("a", "good"))
 		own := k.files("b")
@@ -137,7 +137,7 @@ func TestANodeThatJoinsDoesNotOpenTheCluster(t *testing.T) {
 	})
 }
 
-func TestAnOldFileDoesNotOpenTheCluster(t *testing.T) {
+func TestOldFileDoesNotEnableAnonymousAccess(t *testing.T) {
 	inKeyed(t, 52, func(k *keyed) {
 		file := k.files("a")
 		open := settings{"anonymous": settings{}, "tenants": []settings{{"name": "main", "keys": []string{nodetest.KeyHash("good")}}}}
@@ -242,7 +242,7 @@ func TestCreateRefusesWhatWouldNotWorkOrLast(t *testing.T) {
 		if status, _ := a.revoke("leaked"); status != http.StatusConflict || a.accepts("leaked") {
 			t.Errorf("a revocation that no node can save gets %d, and the key works: %t", status, a.accepts("leaked"))
 		}
-		os.WriteFile(filepath.Join(k.states, "c"), nil, 0o600) // in place of the directory
+		os.WriteFile(filepath.Join(k.states, "c"), nil, 0o600) // a file where the state directory should be
 		c := k.startReady("c", k.saving("c", settings{}))
 		wantRefusal(a, "main", "new", "key_not_saved")
 		k.wantIn("the finding", c.finding("state_fault"), "On c,", "can't be written")

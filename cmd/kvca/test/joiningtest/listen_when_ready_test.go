@@ -11,7 +11,8 @@ import (
 
 const trustedPort = ":8082"
 
-// refusesConnections reports whether a balancer learns at a port that nothing of its request has been read.
+// refusesConnections reports whether the port refuses connections. That tells a load balancer that
+// the node has read nothing of its request.
 func (g *gateway) refusesConnections(port string) bool {
 	status, text := g.call(http.MethodGet, port+"/v1/models", "", nil)
 	return status == 0 && strings.Contains(text, "refused")

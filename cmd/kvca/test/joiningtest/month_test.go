@@ -32,7 +32,8 @@ func playMonths(t *testing.T, first, count uint64) {
 const (
 	mistakesAMonth = 9
 	restartsAMonth = 4
-	// watchEvery is how often each joined node is asked whether it serves clients without a key.
+	// watchEvery is the interval at which the test checks that no joined node serves clients
+	// without a key.
 	watchEvery = 500 * time.Millisecond
 )
 
@@ -42,7 +43,7 @@ type files struct {
 	maxActive int
 }
 
-// machine is a place for a node, which keeps its files through restarts and new names.
+// machine is a host for a node. It keeps its files when the node restarts or is renamed.
 type machine struct {
 	name    string
 	engines []settings // nil on a joined node
@@ -59,7 +60,7 @@ type month struct {
 	sources []*machine
 	joined  []*machine
 	side    *machine
-	// backups are all files that a source has had.
+	// backups has every version of the files that a source has had.
 	backups []files
 	// apart are the nodes that a partition cuts off from the others and from the client.
 	apart   []string
@@ -99,7 +100,7 @@ func (m *month) note(what ...any) {
 	m.history = append(m.history, fmt.Sprintf("%6.2f s %v", time.Since(m.began).Seconds(), what))
 }
 
-// writeFiles returns a machine's settings.
+// writeFiles writes a machine's files, and returns its settings.
 func (m *month) writeFiles(one *machine) settings {
 	m.seeds = nil
 	for _, other := range m.machines() {
@@ -222,7 +223,7 @@ func (m *month) watch(length time.Duration, check func()) {
 }
 
 func (m *month) tryWithoutKey(one *machine) {
-	if one.run.accepts("") { // a node that has reached no peer lists its models, which are none
+	if one.run.accepts("") { // a node that has reached no peer returns an empty list of models
 		if status := one.run.chat("", "m"); status != http.StatusServiceUnavailable && status != http.StatusUnauthorized {
 			m.t.Errorf("after %v, %s answers %d to a client without a key", time.Since(m.began), one.name, status)
 		}
@@ -252,7 +253,8 @@ func (m *month) settle() {
 	}
 }
 
-// restartInTurn restarts nodes with unchanged files while one joined node stays up, and checks that nothing changes there.
+// restartInTurn restarts nodes with unchanged files while one joined node stays up, and checks that
+// its settings never change.
 func (m *month) restartInTurn() {
 	witness := draw(m.dice, m.joined)
 	rules := rulesOf(witness.run)

@@ -13,8 +13,10 @@ import (
 	"kvca/cmd/kvca/test/nodetest"
 )
 
-// provider starts a fake hosted provider, and returns its entry in a list of backends. It has a base path, wants its key, has neither
-// /health nor /metrics, refuses a cache salt, and names a version of the model in its answers. It refuses chats with the word "picky".
+// provider starts a fake hosted provider, and returns its entry for a list of backends. The
+// provider has a base path, requires its key, has neither /health nor /metrics, rejects a cache
+// salt, and returns a versioned model name in its responses. It rejects chats that contain the word
+// "picky".
 func (w *world) provider() settings {
 	api := http.NewServeMux()
 	api.HandleFunc("GET /openai/v1/models", func(out http.ResponseWriter, _ *http.Request) {
@@ -48,13 +50,13 @@ func (w *world) provider() settings {
 	return settings{"id": "provider", "url": url + "/openai/v1", "api_key_file": w.write("provider.key", "paid-key"), "models": []string{"hosted"}, "slots": 200}
 }
 
-func TestFallbackTakesWhatTheQueueWouldRefuse(t *testing.T) {
+func TestFallbackServesRequestsThatTheQueueWouldReject(t *testing.T) {
 	const burst = 40
 	overflow := []string{"m"}
 	for name, c := range map[string]struct {
 		settings     settings
 		tenant, text string
-		want         string // in the answers beyond the engine's one slot
+		want         string // expected in the responses to requests beyond the engine's one slot
 	}{
 		"by default":                  {nil, "acme", "", "queue_timeout"},
 		"after the wait":              {settings{"overflow": overflow}, "acme", "", "from the provider"},

@@ -50,12 +50,13 @@ type keyStory struct {
 	*keyed
 	dice  *rand.Rand
 	hosts []*keyHost
-	// valid has what each key must be in the end. It is false for a revoked one, and lacks one that concurrent changes leave open.
+	// valid says whether each key must work in the end. It is false for a revoked key, and has no
+	// entry if concurrent changes make the outcome undefined.
 	valid map[string]bool
-	// refusers has the nodes that have saved a key's revocation.
+	// refusers lists, for each key, the nodes that have saved its revocation.
 	refusers map[string][]string
 	all      []string
-	// weight is the tenant's in the end.
+	// weight is the weight that the tenant must have in the end.
 	weight  int
 	apart   []string
 	history []string
@@ -101,7 +102,7 @@ func (y *keyStory) stopHost(h *keyHost) {
 	}
 }
 
-// unite lets all nodes run and hear each other.
+// unite heals the partition, and starts all nodes.
 func (y *keyStory) unite() {
 	y.note("heal")
 	y.apart = nil
@@ -114,7 +115,8 @@ func (y *keyStory) unite() {
 	time.Sleep(2 * quietTime)
 }
 
-// editFile adds a new key, and may remove one or put a removed one back. A stopped node finds that at its start.
+// editFile adds a new key, and may remove one or put a removed one back. A stopped node sees the
+// edit when it starts.
 func (y *keyStory) editFile(h *keyHost) {
 	other, keys := draw(y.dice, y.all), slices.Clone(h.keys)
 	switch {
@@ -133,7 +135,8 @@ func (y *keyStory) editFile(h *keyHost) {
 	}
 }
 
-// markRevoked leaves a key open that an edit has put back, since that node may have seen more revocations.
+// markRevoked records that a key must not work. If an edit has put the key back, its outcome stays
+// undefined, because that node may have seen more revocations.
 func (y *keyStory) markRevoked(key string) {
 	if _, isKnown := y.valid[key]; isKnown {
 		y.valid[key] = false
@@ -164,7 +167,8 @@ func (y *keyStory) runCommand(h *keyHost) {
 	}
 }
 
-// restore puts a host's files back as they were, perhaps without the state directory. Another host has all changes by then.
+// restore restores a host's files from a backup, with or without the state directory. It first
+// makes sure that another host has all changes.
 func (y *keyStory) restore(h *keyHost) {
 	y.unite()
 	y.stopHost(h)
@@ -174,7 +178,7 @@ func (y *keyStory) restore(h *keyHost) {
 	os.Mkdir(filepath.Dir(y.stateFile(h.name)), 0o700)
 	if h.state != nil && y.dice.IntN(2) == 0 {
 		os.WriteFile(y.stateFile(h.name), h.state, 0o600)
-	} else { // files in memory have no modification time, so this one counts as an edit
+	} else { // in-memory files have no modification time, so the restored file counts as an edit
 		for _, key := range last.keys {
 			if !slices.Contains(h.keys, key) {
 				y.markRevoked(key)

@@ -47,7 +47,7 @@ func TestJoinedNodeTreatsClientsAsItsSourceDoes(t *testing.T) {
 		b.wantChat("beta", "gpt", 404)
 		b.wantChat("beta", "other", 200)
 		w.wantIn("what the engine gets after the edit", w.takeVisits()[0].body, "priority")
-		time.Sleep(2 * time.Minute) // the refusals above leave the last minute
+		time.Sleep(2 * time.Minute) // let the errors above drop out of the last minute's statistics
 		a.wantWell()
 		b.wantWell()
 	})
@@ -74,7 +74,7 @@ func TestOwnValuesWinOverTheClustersAlsoAfterAReload(t *testing.T) {
 
 		w.nodes["a"].kill()
 		time.Sleep(10 * time.Second)
-		c.wantChat("beta", "gpt", 200) // one node's exceptions don't become the cluster's
+		c.wantChat("beta", "gpt", 200) // one node's overrides don't spread to the cluster
 	})
 }
 
@@ -118,9 +118,9 @@ func TestNodeThatCannotGetTheKeysRefusesAtEveryEntryPoint(t *testing.T) {
 	})
 }
 
-func TestBackendsHandedOnByAnOpenNodeStillNeedKeys(t *testing.T) {
+func TestBackendsLearnedFromANodeWithoutKeysStillNeedKeys(t *testing.T) {
 	inWorld(t, 11, func(w *world) {
-		w.common["cluster_secret_file"] = nil // or else the open node hands on the tenants too
+		w.common["cluster_secret_file"] = nil // otherwise the node without keys would pass on the tenants too
 		a := w.startReady("a", settings{"backend": w.engines("e1"), "keys_file": w.keys("acme")})
 		w.startReady("b", settings{"learn_settings": false}).wantChat("", "m", 200)
 		time.Sleep(time.Second)
@@ -162,7 +162,7 @@ func (l hangsUp) Accept() (net.Conn, error) {
 	}
 }
 
-func TestGossipTellsOfKeysWhileTheLinkIsBlocked(t *testing.T) {
+func TestGossipReportsThatKeysAreRequiredWhileTheLinkIsBlocked(t *testing.T) {
 	inWorld(t, 4, func(w *world) {
 		file := settings{"backend": w.engines("e1")}
 		w.startReady("a", file)
@@ -182,7 +182,7 @@ func TestGossipTellsOfKeysWhileTheLinkIsBlocked(t *testing.T) {
 	})
 }
 
-func TestSlowUploadDoesNotOutwaitTheKeys(t *testing.T) {
+func TestSlowUploadThatBeganBeforeTheKeysArrivedIsRejected(t *testing.T) {
 	inWorld(t, 5, func(w *world) {
 		b := w.startReady("b", nil)
 		body, upload := io.Pipe()
@@ -314,7 +314,7 @@ func TestFilesThatAJobRewritesOftenAreStillRead(t *testing.T) {
 	})
 }
 
-func TestRefusedKeysFileRevokesOnAllNodes(t *testing.T) {
+func TestInvalidKeysFileStillRevokesRemovedKeysOnAllNodes(t *testing.T) {
 	inWorld(t, 16, func(w *world) {
 		file := func(models string, tenants ...string) string {
 			text := "tenants:\n"

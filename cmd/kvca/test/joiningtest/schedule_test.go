@@ -41,7 +41,7 @@ func playSchedules(t *testing.T, first, count uint64) {
 	}
 }
 
-// The nodes a and b have the same files. The others have only --join.
+// The nodes a and b have identical files. The others have only --join.
 var (
 	configuredNodes = []string{"a", "b"}
 	joinedNodes     = []string{"c", "d", "e"}
@@ -76,7 +76,8 @@ func (s *schedule) note(what ...any) {
 	s.history = append(s.history, fmt.Sprintf("%6.2f s %v", time.Since(s.began).Seconds(), what))
 }
 
-// editBackends always lists e1. A list without any engine in common would leave a departed node's list in force, as a test of its own shows.
+// editBackends always lists e1. If the new list had no engine in common with a departed node's
+// list, that old list would stay active. A separate test covers that case.
 func (s *schedule) editBackends() {
 	list := []settings{{"id": "e1", "url": s.fleet[0]["url"], "weight": 1 + s.dice.IntN(3)}}
 	for _, e := range s.fleet[1:] {
@@ -129,7 +130,8 @@ func (s *schedule) step() {
 		g.kill()
 		s.startNode(name)
 	case action < 7:
-		// A group has the engines and the client, and the others reach nothing but each other.
+		// One side of the partition has the engines and the client. The nodes on the other side
+		// reach only each other.
 		apart := slices.DeleteFunc(slices.Clone(allNodes), func(string) bool { return s.dice.IntN(3) > 0 })
 		s.note("cut off", apart)
 		s.network.Partition(apart)
@@ -141,7 +143,8 @@ func (s *schedule) step() {
 	}
 }
 
-// knock sends requests without a key from each joined node's own host, which no partition cuts off, until stop is closed.
+// knock sends requests without a key to a joined node until stop is closed. It sends them from the
+// node's own host, so that no partition blocks them.
 func (s *schedule) knock(name string, stop <-chan struct{}) {
 	transport := nodetest.NewTransport(s.network.Host(name))
 	defer transport.CloseIdleConnections()
@@ -196,7 +199,7 @@ func (s *schedule) play() {
 
 var learnedSettings = regexp.MustCompile(`(?m)^(alias|steering|max_active): [^#]*`)
 
-// rules returns what a node has in force, without where it comes from.
+// rules returns a node's active settings, without their origins.
 func (g *gateway) rules() string {
 	var backends []struct {
 		ID, URL string

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// goneTime is how long after a node's death all its peers have noticed.
+// goneTime is the time after a node's death by which all its peers have noticed.
 const goneTime = 3 * time.Second
 
 // cluster has the joined node c, and sources that list the same engine.
@@ -136,7 +136,7 @@ func TestSecondSourcesEditCountsOnlyWhileTheFirstIsGone(t *testing.T) {
 	inCluster(t, func(c *cluster) {
 		c.startSource("b", "first")
 		c.edit("b", "second")
-		time.Sleep(editTime) // the first leaves the edit open for a while, in case it dies before it reads its own file
+		time.Sleep(editTime) // the first source waits a while before it overrules the edit, in case it dies before it reads its own file
 		c.want("beside the first", "first")
 		c.kill("a")
 		c.want("once that has stopped", "first")
@@ -161,7 +161,7 @@ func TestEditOfBothFilesCountsIfTheFirstSourceDiesBeforeItReadsIt(t *testing.T) 
 	})
 }
 
-func TestSideNodeInheritsNothing(t *testing.T) {
+func TestSideNodeDoesNotBecomeTheSourceWhenTheSourceDies(t *testing.T) {
 	for name, own := range map[string]settings{
 		"with its own engine":              {},
 		"on purpose":                       {"learn_settings": false},
@@ -201,7 +201,7 @@ func TestSideNodeInheritsNothing(t *testing.T) {
 	}
 }
 
-func TestSideNodeThatCameFirstResignsByItsFlag(t *testing.T) {
+func TestSourceStepsDownWithLearnSettingsFalse(t *testing.T) {
 	inCluster(t, func(c *cluster) {
 		own := c.engines
 		c.engines = c.world.engines("e2")

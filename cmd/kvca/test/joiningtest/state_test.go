@@ -15,7 +15,8 @@ import (
 	"kvca/proxy/tenant"
 )
 
-// whyNoStart returns the error with which a node refuses to start, and checks that it leaves its state file alone.
+// whyNoStart returns the error with which a node refuses to start, and checks that it does not
+// change its state file.
 func (k *keyed) whyNoStart(name string, own settings) string {
 	k.t.Helper()
 	before, _ := os.ReadFile(k.stateFile(name))
@@ -29,7 +30,7 @@ func (k *keyed) whyNoStart(name string, own settings) string {
 	return fmt.Sprint(err)
 }
 
-func TestANodeDoesNotStartOnDoubtfulState(t *testing.T) {
+func TestNodeDoesNotStartWithDamagedOrIncompleteState(t *testing.T) {
 	inKeyed(t, 58, func(k *keyed) {
 		own := k.saving("a", k.files("a", "good", "leaked"))
 		a := k.startReady("a", own)
@@ -63,9 +64,10 @@ func TestANodeDoesNotStartOnDoubtfulState(t *testing.T) {
 	})
 }
 
-// The sample was written by a node named a at commit 21d869f9, in the cluster of the default name. Its file had the keys good, leaked,
-// removed and restored. Commands then created one key, revoked leaked, and revoked and restored restored. An edit took removed out.
-func TestAStateDirectoryOfTheLastReleaseOpensWhole(t *testing.T) {
+// The sample was written by a node named a at commit 21d869f9, with the default cluster name. Its
+// keys file had the keys "good", "leaked", "removed" and "restored". Commands then created one key,
+// revoked "leaked", and revoked and restored "restored". An edit deleted "removed".
+func TestStateDirectoryOfTheLastReleaseLoadsCompletely(t *testing.T) {
 	sample, err := os.ReadFile("testdata/state-0.14.0/keys")
 	if err != nil {
 		t.Fatal(err)
@@ -113,7 +115,7 @@ func TestAnExportRepairsAFileAndMovesTheKeys(t *testing.T) {
 	})
 }
 
-func TestACommandTakesANoteThatOnlyOneKeyHas(t *testing.T) {
+func TestCommandSelectsAKeyByItsUniqueNote(t *testing.T) {
 	inKeyed(t, 63, func(k *keyed) {
 		a := k.startReady("a", k.saving("a", k.files("a", "good")))
 		_, created, _ := a.create("main", "new")

@@ -9,7 +9,8 @@ import (
 	"kvca/cmd/kvca/test/nodetest"
 )
 
-// behindSignOn starts a source and a joined node that trust a host. The tenant "staff" has no key, and "acme" has one.
+// behindSignOn starts a source and a joined node that trust the proxy's host. The tenant "staff"
+// has no key, and "acme" has one.
 func (w *world) behindSignOn(proxy string) (source, joined *gateway) {
 	keys := settings{"tenants": []settings{
 		{"name": "staff", "cache_salt": "salt-of-staff"},

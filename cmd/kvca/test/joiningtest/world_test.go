@@ -25,14 +25,16 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	// The first call starts goroutines that never end, which must not belong to virtual time.
+	// The first call to signal.Notify starts goroutines that never end. They must not belong to a
+	// synctest bubble.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
 	simtest.RunAndCheckLeaks(m)
 }
 
 const (
 	adminToken = "the-token-of-the-admin-api-0123456789"
-	// editTime is how long an edit may take until it is in force on all nodes. The source needs up to 4 s to notice it.
+	// editTime is how long an edit may take until it is active on all nodes. The source needs up to
+	// 4 s to notice it.
 	editTime = 5 * time.Second
 )
 
@@ -55,7 +57,7 @@ type world struct {
 // visit is a chat that has reached an engine.
 type visit struct {
 	engine, body string
-	identity     string // the values of the headers that may tell who the client is
+	identity     string // the values of the headers that could identify the client
 }
 
 func inWorld(t *testing.T, seed uint64, test func(*world)) {
@@ -90,7 +92,7 @@ func (w *world) write(name string, content any) string {
 // keys writes a keys file in which each tenant has nodetest.Key.
 func (w *world) keys(tenants ...string) string { return w.keysOf("", tenants...) }
 
-// keysOf is keys for the file of one node.
+// keysOf is like keys, but writes a separate file for one node.
 func (w *world) keysOf(node string, tenants ...string) string {
 	list := []settings{}
 	for _, name := range tenants {
@@ -99,13 +101,14 @@ func (w *world) keysOf(node string, tenants ...string) string {
 	return w.write(node+"keys.yaml", settings{"tenants": list})
 }
 
-// With these words in a chat, an engine takes slowTime, or answers 503.
+// With these words in a chat, an engine takes slowTime, or responds with 503.
 const (
 	slowly, inVain = "slowly", "in vain"
 	slowTime       = 15 * time.Second
 )
 
-// engine starts a fake engine, and returns its entry in a list of backends. It refuses requests without its key, if it has one.
+// engine starts a fake engine, and returns its entry in a list of backends. It rejects requests
+// without its key, if it has one.
 func (w *world) engine(id, model, key string) settings {
 	server := &http.Server{Handler: http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {
 		switch {
@@ -147,7 +150,7 @@ func (w *world) engines(ids ...string) (list []settings) {
 	return list
 }
 
-// takeVisits returns those since the last call.
+// takeVisits returns the visits since the last call.
 func (w *world) takeVisits() []visit {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -156,7 +159,7 @@ func (w *world) takeVisits() []visit {
 	return visits
 }
 
-// gateway is one run of a node.
+// gateway is one node from its start to its stop.
 type gateway struct {
 	w    *world
 	name string
@@ -195,7 +198,7 @@ func (w *world) start(name string, own settings) *gateway {
 }
 
 func (w *world) startOn(name string, own settings, newOn func(node.Network, *config.Settings, *slog.Logger) (*node.Node, error)) *gateway {
-	time.Sleep(1234567 * time.Nanosecond) // no two nodes have the same boot, or timers that are due together
+	time.Sleep(1234567 * time.Nanosecond) // so that no two nodes have the same boot time, or timers that fire together
 	g := &gateway{w: w, name: name, file: w.fileOf(name, own), done: make(chan struct{})}
 	file := w.configure(name, own)
 	n, err := nodetest.Open(newOn, w.network.Host(name), file, slog.New(slog.NewTextHandler(&g.log, nil)), nil)
@@ -207,7 +210,7 @@ func (w *world) startOn(name string, own settings, newOn func(node.Network, *con
 	g.stop = stop
 	go func() {
 		defer close(g.done)
-		_ = n.Run(ctx) // a killed host's ports fail
+		_ = n.Run(ctx) // Run fails when the host is killed
 	}()
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -272,7 +275,8 @@ func (w *world) await(what string, limit time.Duration, done func() bool) (took 
 	return time.Since(began)
 }
 
-// call returns the status 0 if there is no answer. header has names and values in turn.
+// call sends a request to the node. The status is 0 if there is no response. header alternates
+// between names and values.
 func (g *gateway) call(method, portAndPath, token string, body io.Reader, header ...string) (status int, text string) {
 	r, _ := http.NewRequest(method, "http://"+g.w.network.Host(g.name).IP().String()+portAndPath, body)
 	r.Header.Set("Content-Type", "application/json")
@@ -297,7 +301,8 @@ func chatBody(model, text string) string {
 	return fmt.Sprintf(`{"model":%q,"priority":1,"messages":[{"role":"user","content":%q}]}`, model, text)
 }
 
-// chat asks as a tenant, or without a key for "".
+// chat sends a chat with the tenant's key, or without a key if tenant is "", and returns the
+// status.
 func (g *gateway) chat(tenant, model string) int {
 	key := ""
 	if tenant != "" {
@@ -314,7 +319,8 @@ func (g *gateway) wantChat(tenant, model string, want int) {
 	}
 }
 
-// accepts reports whether a tenant's key, or none for "", gets a client in. It reaches no engine.
+// accepts reports whether the node accepts the tenant's key, or no key if tenant is "". The request
+// does not reach an engine.
 func (g *gateway) accepts(tenant string) bool {
 	key := ""
 	if tenant != "" {
