@@ -17,7 +17,7 @@ import (
 	"kvca/state/chain"
 )
 
-// front is a node with the product's router on it.
+// front is a test node with a real router.
 type front struct {
 	*testNode
 	router  *router.Router
@@ -48,16 +48,17 @@ func (w *world) fronts(backends int) (list []*front) {
 	return list
 }
 
-// tally is what a run came to.
+// tally has the results of a run.
 type tally struct {
 	mu          sync.Mutex
 	kept, turns int
 	served      map[string]int
 }
 
-// talks holds conversations of five turns, so many at once, each turn to a random
-// node, on backends that answer in 30 ms give or take a tenth; the next turn
-// comes a millisecond after the answer.
+// talks runs conversations of five turns, atOnce at a time, and sends each turn to a random node.
+// Backends respond in 30 ms ± 10 %, and the next turn follows a millisecond later. It returns the
+// share of follow-ups that stayed on their backend, and the busiest backend's load relative to the
+// mean.
 func (w *world) talks(fronts []*front, conversations, atOnce, shared, turn int) (kept, most float64) {
 	t := &tally{served: map[string]int{}}
 	prompt := w.text(shared)
@@ -138,8 +139,8 @@ func randomText(rng *rand.Rand, n int) []byte {
 	return b
 }
 
-// The affinity table for clusters: with every turn to a random node, follow-ups
-// stay where the turn before was served, and load spreads.
+// Even if every turn goes to a random node, follow-ups stay on the backend of the previous turn,
+// and the load is spread evenly.
 func TestFollowUpsStayOverManyNodes(t *testing.T) {
 	longtest.SkipIfShort(t)
 	checkFollowUps(t, []int{3}, 1)
@@ -196,7 +197,7 @@ func checkFollowUps(t *testing.T, counts []int, seeds uint64) {
 	}
 }
 
-func TestWhatComesToNothingIsRetracted(t *testing.T) {
+func TestAnnouncementOfAnUnansweredRequestIsRetracted(t *testing.T) {
 	inBubble(t, 60, func(w *world) {
 		w.start(3, 0, nil)
 		w.Eventually("together", 10*time.Second, w.together)

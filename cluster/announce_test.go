@@ -20,7 +20,7 @@ import (
 
 const steppedBackends = 2
 
-// steppedCluster is three nodes whose frames travel only when the test says so.
+// steppedCluster has three nodes whose frames are delivered only when the test says so.
 type steppedCluster struct {
 	nodes  []*SimNode
 	frames map[[2]string][]queuedFrame // by sender and receiver
@@ -104,7 +104,7 @@ func (c *steppedCluster) settle() {
 	}
 }
 
-// finishRepairs runs the repairs that the nodes have found a need for.
+// finishRepairs runs all repairs that the nodes have found necessary.
 func (c *steppedCluster) finishRepairs() {
 	c.eachPair(func(n, from *SimNode) {
 		for n.peers.get(from.cfg.Node).repair.progress().outstanding != (repairNeeds{}) {
@@ -114,7 +114,7 @@ func (c *steppedCluster) finishRepairs() {
 	})
 }
 
-// reconnect breaks a link, which loses the frames on it.
+// reconnect breaks a link, drops the frames in flight on it, and connects the nodes again.
 func (c *steppedCluster) reconnect(a, b *SimNode) {
 	for _, end := range [][2]*SimNode{{a, b}, {b, a}} {
 		c.takeFrames(end[0], end[1])
@@ -129,7 +129,8 @@ type announcedRequest struct {
 	chain  []uint64
 }
 
-// announceModel plays requests against a cluster, and their answers against one node's map.
+// announceModel applies requests to a cluster, and their responses also to a standalone node's
+// block map, for comparison.
 type announceModel struct {
 	*steppedCluster
 	lone      *blockmap.Map
@@ -177,7 +178,8 @@ func (m *announceModel) end(t *rapid.T) {
 	}
 }
 
-// check fails if a node has learned more than the lone one, or less once it is settled.
+// check fails if a node of the cluster has learned more than the standalone node. If settled is
+// true, it also fails if a node has learned less.
 func (m *announceModel) check(t *rapid.T, settled bool) {
 	for _, r := range m.all {
 		want := m.walk(m.lone, r).Matched(r.number)
@@ -252,7 +254,7 @@ func TestConfirmationRepeatsHashesOnlyOverNewLink(t *testing.T) {
 	}
 }
 
-func TestAnswerTeachesNodeThatGotBackendAfterAnnouncement(t *testing.T) {
+func TestResponseUpdatesNodeThatGotTheBackendAfterTheAnnouncement(t *testing.T) {
 	c, origin, n := newPair(t)
 	const slot = steppedBackends
 	origin.Open(slot, "new")
@@ -266,7 +268,7 @@ func TestAnswerTeachesNodeThatGotBackendAfterAnnouncement(t *testing.T) {
 	}
 }
 
-func TestAnswerTeachesNodeThatLostAnnouncement(t *testing.T) {
+func TestResponseUpdatesNodeThatLostTheAnnouncement(t *testing.T) {
 	for wait, repairs := range map[time.Duration]float64{time.Second: 1, resendAfterWait: 0} {
 		c, origin, n := newPair(t)
 		origin.Locations().Announce(0, 0, path(1, 10), 0)

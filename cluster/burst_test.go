@@ -13,7 +13,7 @@ import (
 	"kvca/router/ticket"
 )
 
-// startFronts starts nodes that are delay apart, each with a router.
+// startFronts starts nodes with the given network delay between them, each with a router.
 func (w *world) startFronts(nodes, backends int, delay time.Duration) []*front {
 	w.Net.SetStreams(delay*9/10, delay/5)
 	w.start(nodes, 0, nil)
@@ -23,7 +23,7 @@ func (w *world) startFronts(nodes, backends int, delay time.Duration) []*front {
 	return fronts
 }
 
-// newPrompt returns a request of so many blocks that shares none with another.
+// newPrompt returns a request with the given number of blocks, none of which another request has.
 func (w *world) newPrompt(blocks int) *query.Request {
 	w.ids++
 	return &query.Request{Model: "m", Chain: path(w.ids, blocks), Bytes: int64(512 * blocks)}
@@ -32,12 +32,12 @@ func (w *world) newPrompt(blocks int) *query.Request {
 func (f *front) route(req *query.Request, members []*fleet.Backend) *ticket.Ticket {
 	ticket, err := f.router.Route(context.Background(), req, members)
 	if err != nil {
-		panic(err) // there is always a member
+		panic(err) // there is always a backend
 	}
 	return ticket
 }
 
-// routeTogether sends requests to the nodes in turn, one each gap, and counts them by backend.
+// routeTogether sends requests to the nodes in turn, gap apart, and counts them by backend.
 func routeTogether(fronts []*front, requests []*query.Request, gap time.Duration) map[string]int {
 	chosen := make(chan string, len(requests))
 	for i, req := range requests {
@@ -107,7 +107,7 @@ func checkRefusals(t *testing.T, rates ...int) {
 			for _, f := range fronts {
 				refusals += float64(f.loads.count.refused.Load()) / float64(len(took))
 			}
-			took = took[len(took)*2/3:] // the start is a burst
+			took = took[len(took)*2/3:] // skip the start, which is a burst
 			slices.Sort(took)
 			t.Logf("%d a second: %.2f refusals a request, decided within %v (p99)", perSecond, refusals, took[len(took)*99/100])
 			if refusals > 2 {

@@ -61,7 +61,8 @@ func TestSimultaneousRequestsSpreadEvenly(t *testing.T) {
 	t.Run("8 nodes, without a pause", func(t *testing.T) { checkBursts(t, 8, 0, 3) })
 }
 
-// checkBursts allows each backend so many requests more or less than its share.
+// checkBursts sends bursts, and checks that each backend's number of requests differs from an even
+// share by at most within.
 func checkBursts(t *testing.T, nodes int, pause time.Duration, within int) {
 	inBubble(t, 3, func(w *world) {
 		w.start(nodes, 8, nil)
@@ -97,7 +98,7 @@ func checkBursts(t *testing.T, nodes int, pause time.Duration, within int) {
 	})
 }
 
-func TestADeadNodesLoadGoesAndItsSliceIsOwned(t *testing.T) {
+func TestDeadNodesLoadIsDroppedAndItsBackendsGetNewOwners(t *testing.T) {
 	inBubble(t, 4, func(w *world) {
 		w.start(3, 8, nil)
 		w.Eventually("together", 5*time.Second, w.together)
@@ -142,8 +143,8 @@ func TestAStoppedOwnerDelaysNobodyBeyondTheBudget(t *testing.T) {
 	})
 }
 
-// A long budget is no longer than the owner's link.
-func TestNoOwnerIsWaitedForLongerThanItsLink(t *testing.T) {
+// Even with a long OwnerBudget, a node waits for an owner only until the link to it times out.
+func TestWaitForAnOwnerEndsWhenItsLinkTimesOut(t *testing.T) {
 	inBubble(t, 27, func(w *world) {
 		w.start(2, 8, func(c *Config) { c.OwnerBudget = time.Second })
 		w.Eventually("together", 5*time.Second, w.together)
@@ -230,7 +231,7 @@ func TestARestartedBackendIsEmptyEverywhere(t *testing.T) {
 			return ""
 		})
 		w.Nodes[2].learn(1, turn)
-		time.Sleep(17 * time.Second)                          // the metrics of an idle backend are read that seldom
+		time.Sleep(17 * time.Second)                          // an idle backend's metrics are scraped only this often
 		w.Nodes[0].c.Restarted(w.Nodes[0].fleet.number("b1")) // the same restart, seen later
 		w.Nodes[2].c.Restarted(w.Nodes[2].fleet.number("b1"))
 		time.Sleep(500 * time.Millisecond)
@@ -245,7 +246,7 @@ func TestARestartedBackendIsEmptyEverywhere(t *testing.T) {
 	})
 }
 
-func TestANameIsOneNodes(t *testing.T) {
+func TestDuplicateNodeNameDoesNotSplitTheCluster(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 10, func(w *world) {
 		w.start(2, 3, nil)
@@ -266,14 +267,14 @@ func TestANameIsOneNodes(t *testing.T) {
 	})
 }
 
-// Who came while no number was left is taken in once there is one.
-func TestALeftOutNodeIsTakenInLater(t *testing.T) {
+// A node that arrives while all holder numbers are in use is admitted once one is free.
+func TestNodeJoinsOnceAHolderNumberIsFree(t *testing.T) {
 	inBubble(t, 26, func(w *world) {
 		log := &lines{}
 		w.log = slog.New(slog.NewTextHandler(log, nil))
 		w.start(1, 4, nil)
 		n0 := w.Nodes[0]
-		for i := 1; i < ledger.MaxHolders; i++ { // gone ones, whose leases are long
+		for i := 1; i < ledger.MaxHolders; i++ { // departed peers with long leases use up all numbers
 			p := n0.c.peers.getOrCreate(fmt.Sprint("gone-", i))
 			p.mu.Lock()
 			p.leased, p.lastSeen = true, n0.c.cfg.Now()+20*time.Second

@@ -108,7 +108,7 @@ func TestNewBackendHasLoadOfAllNodesAtOnce(t *testing.T) {
 	inBubble(t, 103, func(w *world) {
 		w.startFronts(3, 0, time.Millisecond)
 		for _, n := range w.Nodes {
-			n.c.Open(0, backendID(0)) // no list of backends has it yet
+			n.c.Open(0, backendID(0)) // the backend is in no node's roster yet
 			n.reserve(1, -1)
 		}
 		time.Sleep(2 * defaultFlush)

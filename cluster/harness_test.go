@@ -20,20 +20,20 @@ import (
 
 const testTTL = 10 * time.Minute
 
-// world is a cluster under test and what surrounds it. It runs real nodes (membership, links,
-// ledgers, block maps) in virtual time over a simulated network. Routing is reduced to orders and
-// chains.
+// world is a cluster under test with its environment. It runs real nodes (membership, links,
+// ledgers, block maps) in virtual time over a simulated network. There is no router: tests pass
+// ledger orders and chains directly.
 type world struct {
 	*simtest.World[*testNode]
 	rng   *rand.Rand
 	log   *slog.Logger
 	epoch time.Time
 	ids   uint64
-	// learns makes the nodes that start from here on learn their peers' backends.
+	// learns makes nodes that start from now on learn their peers' backends.
 	learns bool
 }
 
-// testNode is one node over all runs of its process.
+// testNode is one node. It outlives restarts of the node's process.
 type testNode struct {
 	simtest.Process
 	w     *world
@@ -53,7 +53,7 @@ type Backend struct {
 	Learned         bool
 }
 
-// TestFleet is testFleet, for NewFleetSync.
+// TestFleet is the exported interface of testFleet, for NewFleetSync.
 type TestFleet interface {
 	Backends() []Backend
 	Add(b Backend) error
@@ -61,11 +61,11 @@ type TestFleet interface {
 	Drain(id string, on bool) error
 }
 
-// NewFleetSync returns the real service of package fleetsync. That imports this package, so
+// NewFleetSync returns the real service of package fleetsync. That package imports this package, so
 // fleetsync_test.go sets the function.
 var NewFleetSync func(f TestFleet, learns bool) Service
 
-// testFleet is a pool with nothing behind it.
+// testFleet is a fake backend pool without engines.
 type testFleet struct {
 	mu      sync.Mutex
 	n       *testNode
@@ -120,8 +120,8 @@ func (f *testFleet) number(id string) state.BackendNumber {
 	return f.numbers[id]
 }
 
-// start runs count nodes in front of the backends b0, b1, ..., which each of them
-// is given in another order, so that slots differ.
+// start runs count nodes in front of the backends b0, b1, and so on. Each node gets them in a
+// different order, so that their backend numbers differ.
 func (w *world) start(count, backends int, edit func(*Config)) {
 	for i := range count {
 		n := &testNode{w: w, Process: w.NewProcess(fmt.Sprintf("n%d", i)), edit: edit}
@@ -167,7 +167,7 @@ func (n *testNode) run(backends int) {
 	}
 }
 
-// kill ends the process without a goodbye; what it held is lost to it.
+// kill ends the process without notifying its peers. Its reservations are lost.
 func (n *testNode) kill() {
 	n.Kill()
 	n.held = nil
@@ -178,7 +178,8 @@ func (n *testNode) restart(backends int) {
 	n.run(backends)
 }
 
-// order is a request's, over all backends at the same cost but for one holder.
+// order returns a request's ledger order. All backends cost the same, except holder, which has the
+// prompt cached.
 func (n *testNode) order(backends, holder int) *ledger.Order {
 	n.w.ids++
 	o := &ledger.Order{
@@ -216,7 +217,7 @@ func (n *testNode) learn(b int, hashes []uint64) {
 	n.locs.Learn(s, n.locs.Generation(s), hashes, n.c.cfg.Now())
 }
 
-// matched is how many leading blocks of a chain the node believes a backend holds.
+// matched returns how many leading blocks of a chain the node believes to be cached on a backend.
 func (n *testNode) matched(b int, hashes []uint64) int {
 	return n.walk(hashes).Matched(n.fleet.number(backendID(b)))
 }
@@ -227,8 +228,8 @@ func (n *testNode) walk(hashes []uint64) *blockmap.Walk {
 	return &w
 }
 
-// together is empty when all living nodes are linked with each other, agree on who
-// owns what, and are ready.
+// together returns "" if all live nodes are linked, agree on the backends' owners, and are ready.
+// Otherwise it says what is missing.
 func (w *world) together() string {
 	nodes := w.Living()
 	for _, n := range nodes {
@@ -248,8 +249,8 @@ func (w *world) together() string {
 	return ""
 }
 
-// exact is empty when every owner's books hold what the holders hold, nothing
-// twice, and nothing else.
+// exact returns "" if every owner's ledger has exactly the reservations that its peers hold, each
+// once.
 func (w *world) exact() string {
 	for _, o := range w.Living() {
 		for _, n := range w.Living() {
@@ -284,8 +285,8 @@ func idsOf(list []ledger.Held) map[ledger.ID]bool {
 	return set
 }
 
-// loadsAgree is empty when every node sees the same load on every backend: that
-// of all that is held.
+// loadsAgree returns "" if every node sees the true load on every backend, which is the sum of all
+// nodes' reservations.
 func (w *world) loadsAgree(backends int) string {
 	for i := range backends {
 		var truth ledger.Load
@@ -303,7 +304,7 @@ func (w *world) loadsAgree(backends int) string {
 	return ""
 }
 
-// sameMaps is empty when all living nodes' block maps hold the same locations.
+// sameMaps returns "" if all live nodes' block maps have the same locations.
 func (w *world) sameMaps() string {
 	var first blockmap.Digest
 	for i, n := range w.Living() {

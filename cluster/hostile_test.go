@@ -25,7 +25,7 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// rogue is a node that links with others and says what it likes.
+// rogue is a fake node that links with real ones and sends arbitrary frames.
 type rogue struct {
 	mu    sync.Mutex
 	links []*link.Peer
@@ -42,7 +42,7 @@ func (r *rogue) Frame(_ *link.Peer, kind byte, body []byte) {
 	}
 }
 
-// hear has f called with each frame that comes from here on.
+// hear calls f with each frame that arrives from now on.
 func (r *rogue) hear(f func(kind byte, body []byte)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -166,8 +166,8 @@ func TestAPeerThatSpeaksGarbageIsHarmless(t *testing.T) {
 	})
 }
 
-// A backend that no node could have is not taken from a peer either; what else it says is.
-func TestBackendsOfPeersWithIDsThatAreNoneAreDropped(t *testing.T) {
+// A peer's backend with an invalid ID is dropped, but the rest of the peer's message is accepted.
+func TestPeersBackendsWithInvalidIDsAreDropped(t *testing.T) {
 	inBubble(t, 26, func(w *world) {
 		log := &lines{}
 		w.log = slog.New(slog.NewTextHandler(log, nil))
@@ -222,7 +222,7 @@ func TestBackendsOfPeersWithIDsThatAreNoneAreDropped(t *testing.T) {
 	})
 }
 
-// msgpackFact is a fact as an older node, or none of ours, writes it.
+// msgpackFact encodes a fact as an older node or another program would.
 func msgpackFact(t *testing.T, kind byte, subject string, value uint64, text string) []byte {
 	t.Helper()
 	b, err := msgpack.Marshal([]any{kind, subject, uint64(1), value, "a-rogue", text})
@@ -232,8 +232,8 @@ func msgpackFact(t *testing.T, kind byte, subject string, value uint64, text str
 	return b
 }
 
-// What a peer claims stays within bounds and goes with it.
-func TestAPeersClaimsGoWithIt(t *testing.T) {
+// The load that a peer claims is bounded, and is removed when the peer leaves.
+func TestPeersClaimedLoadIsRemovedWhenItLeaves(t *testing.T) {
 	inBubble(t, 21, func(w *world) {
 		w.start(2, 4, nil)
 		w.Eventually("together", 5*time.Second, w.together)
@@ -265,7 +265,7 @@ func TestAPeersClaimsGoWithIt(t *testing.T) {
 	})
 }
 
-func TestWhoDisagreesIsRefused(t *testing.T) {
+func TestPeerWithAnIncompatibleHelloIsRejected(t *testing.T) {
 	inBubble(t, 22, func(w *world) {
 		log := &lines{}
 		w.log = slog.New(slog.NewTextHandler(log, nil))
@@ -326,8 +326,8 @@ func TestMixedBlockSizesShareLoadsOnly(t *testing.T) {
 	})
 }
 
-// A node with a full inbox drops, notices, and catches up.
-func TestWhatIsDroppedIsFetched(t *testing.T) {
+// A node with a full inbox drops updates, notices the loss, and fetches what it missed.
+func TestDroppedUpdatesAreFetchedAgain(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 24, func(w *world) {
 		w.start(2, 2, nil)
@@ -353,8 +353,9 @@ func TestWhatIsDroppedIsFetched(t *testing.T) {
 	})
 }
 
-// A link that takes no more makes the peer dirty, which it notices by the gap.
-func TestADirtyPeerComparesAndIsClean(t *testing.T) {
+// When a link is full, updates are dropped and the peer's block map becomes dirty. The peer notices
+// the gap in the sequence, compares maps, and repairs its own.
+func TestPeerThatMissedUpdatesRepairsItsMap(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 25, func(w *world) {
 		w.start(2, 2, nil)

@@ -65,7 +65,7 @@ func loopback(b testing.TB, count, backends int) []*testNode {
 	return w.Nodes
 }
 
-// One request's reservation, begin and release, by callers spread over the nodes.
+// Each operation reserves, begins and releases one request. The callers are spread over the nodes.
 func BenchmarkReservation(b *testing.B) {
 	for _, backends := range []int{8, 240} {
 		for _, callers := range []int{1, 32} {

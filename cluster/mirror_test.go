@@ -10,7 +10,7 @@ import (
 	"kvca/state/blockmap"
 )
 
-// held is what a node believes a backend to hold.
+// heldSet returns the blocks that a node believes to be cached on a backend.
 func (n *testNode) heldSet(b int) map[uint64]bool {
 	set := make(map[uint64]bool)
 	var cursor blockmap.Cursor
@@ -21,8 +21,8 @@ func (n *testNode) heldSet(b int) map[uint64]bool {
 	return set
 }
 
-// Caches that are full: every node evicts by recency as it knows it. They agree on
-// nearly all that a backend holds, and do not bring back what others evict.
+// When caches are full, every node evicts by its own view of recency. The nodes still agree on
+// nearly all blocks of a backend, and don't restore blocks that others have evicted.
 func TestNodesAgreeOnWhatAFullCacheHolds(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 70, func(w *world) {
@@ -34,7 +34,7 @@ func TestNodesAgreeOnWhatAFullCacheHolds(t *testing.T) {
 				n.m.SetMirror(n.fleet.number(backendID(b)), mirror)
 			}
 		}
-		// 400 conversations of 20 blocks, of which a hundred fit; some come back.
+		// There are 400 conversations of 20 blocks, of which 100 fit. Some of them return.
 		for range 3000 {
 			talk := w.rng.IntN(400)
 			if w.chance(70) {
@@ -113,7 +113,7 @@ func TestFullMapsGetTheRecentBlocks(t *testing.T) {
 		if n := valueOf(first.c.metrics.comparisons) - before; n > 6 {
 			t.Errorf("%v comparisons of full maps in two minutes, although no update was lost", n)
 		}
-		first.m.Learn(first.fleet.number(backendID(0)), 0, path(300, 100), first.c.cfg.Now()) // no delta tells of it
+		first.m.Learn(first.fleet.number(backendID(0)), 0, path(300, 100), first.c.cfg.Now()) // learned locally, without a delta to the peers
 		w.Eventually("a routine repair", fullRepairEvery*repairEvery*3/2, func() string {
 			if got := second.matched(0, path(300, 100)); got != 100 {
 				return fmt.Sprintf("%d of 100 blocks arrived", got)

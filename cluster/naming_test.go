@@ -14,8 +14,8 @@ import (
 	"kvca/state/ring"
 )
 
-// Nodes that make other canonical bytes of a prompt name its blocks otherwise.
-func TestNodesThatNamePromptsOtherwiseShareLoadsOnly(t *testing.T) {
+// Nodes with different CBR versions compute different block hashes for the same prompt.
+func TestNodesWithDifferentCBRVersionsShareOnlyLoads(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 31, func(w *world) {
 		w.start(4, 3, func(c *Config) {
@@ -36,7 +36,7 @@ func TestNodesThatNamePromptsOtherwiseShareLoadsOnly(t *testing.T) {
 		if got := late.matched(0, news); got != 10 {
 			t.Errorf("a new node is ready with %d of 10 blocks", got)
 		}
-		time.Sleep(20 * time.Second) // comparisons are made meanwhile
+		time.Sleep(20 * time.Second) // the nodes compare their maps meanwhile
 		for i, n := range w.Nodes {
 			wantOld, wantNew := 10, 0
 			if i >= 2 {
@@ -52,8 +52,8 @@ func TestNodesThatNamePromptsOtherwiseShareLoadsOnly(t *testing.T) {
 	})
 }
 
-// This peer tells every node what it learns, and asks every node for what it lacks.
-func TestNodeWithAnotherCBRGetsNoLocationsAndTeachesNone(t *testing.T) {
+// This peer sends every node what it learns, and asks every node for what it lacks.
+func TestNodeWithAnotherCBRExchangesNoLocations(t *testing.T) {
 	inBubble(t, 32, func(w *world) {
 		w.start(1, 3, nil)
 		n := w.Nodes[0]
@@ -111,7 +111,7 @@ func TestPeerWithoutBaselineExtensionsIsRejectedAndStatusSaysWhy(t *testing.T) {
 		if err := (linkHandler{n.c}).Check(&hello); err != nil {
 			t.Fatal(err)
 		}
-		hello.Extensions = 0b111 // as 0.13.0 has them
+		hello.Extensions = 0b111 // the extensions of release 0.13.0
 		const remedy = "upgrade all nodes one release at a time"
 		if err := (linkHandler{n.c}).Check(&hello); err == nil || !strings.Contains(err.Error(), remedy) {
 			t.Errorf("got %v, want a refusal with the remedy", err)

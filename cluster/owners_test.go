@@ -11,9 +11,9 @@ import (
 	"kvca/state/ledger"
 )
 
-// TestPlacedBackendHasTheOwnerThatRevisionGives opens backends one by one and compares
-// their owners with a view that is made anew.
-func TestPlacedBackendHasTheOwnerThatRevisionGives(t *testing.T) {
+// The test adds backends one by one, and compares their owners with those in a view that is rebuilt
+// from scratch.
+func TestAddedBackendHasTheSameOwnerAsInARebuiltView(t *testing.T) {
 	inBubble(t, 1, func(w *world) {
 		w.start(3, 16, nil)
 		w.Eventually("together", 10*time.Second, w.together)
@@ -37,7 +37,7 @@ func TestPlacedBackendHasTheOwnerThatRevisionGives(t *testing.T) {
 	})
 }
 
-// bytesToOpen is how many bytes are allocated while n backends come and go.
+// bytesToOpen returns the bytes that are allocated to add and remove n backends.
 func bytesToOpen(t *testing.T, n int) uint64 {
 	var before, after runtime.MemStats
 	inBubble(t, 1, func(w *world) {
@@ -56,8 +56,7 @@ func bytesToOpen(t *testing.T, n int) uint64 {
 	return after.TotalAlloc - before.TotalAlloc
 }
 
-// TestCostOfOpeningBackendsIsLinear counts allocated bytes: a view that is made anew for
-// each backend shows in them.
+// The test counts allocated bytes, which would reveal a view that is rebuilt for each backend.
 func TestCostOfOpeningBackendsIsLinear(t *testing.T) {
 	few, many := bytesToOpen(t, 250), bytesToOpen(t, 1000)
 	if many > 6*few {
@@ -66,10 +65,10 @@ func TestCostOfOpeningBackendsIsLinear(t *testing.T) {
 	t.Logf("250 backends: %d bytes; 1,000: %d", few, many)
 }
 
-// A backend may be removed, and the view built anew, while a request has it among its candidates.
+// A backend may be removed, and the view rebuilt, while a request has it among its candidates.
 func TestNodeOwnsTheCandidatesThatItsViewLacks(t *testing.T) {
 	longtest.SkipIfShort(t)
-	const step = 1000 // of an active request
+	const step = 1000 // the cost of one active request
 	for name, cost := range map[string]float64{"cheapest": 0, "equal": 2 * step, "dearest": 2.5 * step} {
 		inBubble(t, 83, func(w *world) {
 			for _, f := range w.startFronts(3, 16, time.Millisecond) {

@@ -12,11 +12,11 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// places makes a cluster that has a place for most nodes.
+// places sets the cluster's maximum number of nodes.
 func places(most int) func(*Config) { return func(c *Config) { c.MaxNodes = most } }
 
-// placedAre is empty when all nodes agree that exactly the named ones are the cluster:
-// these are linked and own the same backends at each other, the others are alone.
+// placedAre returns "" if all nodes agree that exactly the named nodes form the cluster. Those are
+// linked and agree on the backends' owners, and every other node is alone.
 func (w *world) placedAre(backends int, names ...string) string {
 	slices.Sort(names)
 	owners := make(map[string]string)
@@ -56,7 +56,7 @@ func (w *world) placedAre(backends int, names ...string) string {
 	return ""
 }
 
-func TestNodesBeyondTheMostWaitAndAreNamed(t *testing.T) {
+func TestNodesBeyondMaxNodesWaitAndAreLogged(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 31, func(w *world) {
 		logs := make(map[string]*lines)
@@ -104,7 +104,7 @@ func (n *testNode) reserveOne(backends int) int {
 	return b
 }
 
-func TestHealedPartitionsAgreeWhoHasAPlace(t *testing.T) {
+func TestHealedPartitionsAgreeOnTheMembersOfAFullCluster(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 32, func(w *world) {
 		w.start(1, 8, places(4))
@@ -127,8 +127,8 @@ func TestHealedPartitionsAgreeWhoHasAPlace(t *testing.T) {
 	})
 }
 
-// An older node takes in whom it can and knows no places. Those that do agree all the same,
-// and it goes on being one of them.
+// An older node has no limit on the cluster's size, and links with every node that it can. The
+// newer nodes still agree on the members, and the older node remains one of them.
 func TestAnOlderNodeStaysInAFullCluster(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 33, func(w *world) {

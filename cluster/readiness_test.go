@@ -24,7 +24,7 @@ func (w *world) addNode(name string, backends int, slow *testNode, delay time.Du
 	return n
 }
 
-// startKnowing starts one node that knows path(1, 50) on its first backend.
+// startKnowing starts one node whose block map has path(1, 50) for its first backend.
 func (w *world) startKnowing() *testNode {
 	w.start(1, 2, nil)
 	w.Eventually("ready", time.Second, w.together)
@@ -43,7 +43,7 @@ func (w *world) expectReadyWithMap(n *testNode) {
 	}
 }
 
-func TestStartingPeerIsNoSource(t *testing.T) {
+func TestNodeDoesNotRelyOnTheMapOfAStartingPeer(t *testing.T) {
 	inBubble(t, 110, func(w *world) {
 		old := w.startKnowing()
 		first := w.addNode("a", 2, old, time.Second)
@@ -52,7 +52,7 @@ func TestStartingPeerIsNoSource(t *testing.T) {
 	})
 }
 
-func TestPeerThatTimedOutIsNoSource(t *testing.T) {
+func TestNodeDoesNotRelyOnTheMapOfAPeerThatTimedOut(t *testing.T) {
 	inBubble(t, 111, func(w *world) {
 		old := w.startKnowing()
 		w.addNode("a", 2, old, time.Hour)
@@ -82,7 +82,7 @@ func TestNodesThatAllStartTogetherDoNotWait(t *testing.T) {
 	})
 }
 
-func TestFullCachesAreHandedOnAfterQuietSpell(t *testing.T) {
+func TestNewNodeGetsTheMapOfFullCachesAfterAnIdlePeriod(t *testing.T) {
 	inBubble(t, 114, func(w *world) {
 		old := w.startKnowing()
 		old.m.SetMirror(old.fleet.number(backendID(0)), 50)

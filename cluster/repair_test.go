@@ -19,7 +19,8 @@ func newPair(t *testing.T) (c *steppedCluster, source, n *SimNode) {
 	return c, c.nodes[0], c.nodes[1]
 }
 
-// askForSnapshot begins an unlimited repair, and returns the frames of the answer undelivered.
+// askForSnapshot begins an unlimited repair, and returns the frames of the reply without delivering
+// them.
 func (c *steppedCluster) askForSnapshot(n, source *SimNode) []queuedFrame {
 	n.peers.get(source.cfg.Node).repair.needs.whole = true
 	n.blocks.startRepairs(c.now)
@@ -39,8 +40,8 @@ func (s *SimNode) matched(number state.BackendNumber, chain []uint64) int {
 	return w.Matched(number)
 }
 
-// pass lets time go by, in which the nodes tick and hear each other's heartbeats, but no frame
-// arrives.
+// pass advances the clock. The nodes tick and receive each other's heartbeats, but no frame is
+// delivered.
 func (c *steppedCluster) pass(d time.Duration, nodes ...*SimNode) {
 	for end := c.now + d; c.now < end; c.now += TickInterval {
 		c.eachPair(func(a, b *SimNode) { a.Heartbeat(b.cfg.Node) })
@@ -82,7 +83,7 @@ func TestInterruptedSnapshotIsFetchedAgain(t *testing.T) {
 	}
 }
 
-// The pages pass over a conversation that goes on while they are sent.
+// The snapshot's pages miss a conversation that continues while they are sent.
 func TestSnapshotIsFollowedByWhatWasUsedMeanwhile(t *testing.T) {
 	c, source, n := newPair(t)
 	source.cfg.Map.Learn(0, 0, path(1, 10), 0)
@@ -96,8 +97,8 @@ func TestSnapshotIsFollowedByWhatWasUsedMeanwhile(t *testing.T) {
 	}
 }
 
-// The receiver hears heartbeats while a delta is stuck, so only the sender knows how old the loss
-// is.
+// The receiver receives heartbeats while a delta is stuck, so only the sender knows how old the
+// loss is.
 func TestRepairReachesBackToOldestUnacknowledgedDelta(t *testing.T) {
 	c, source, n := newPair(t)
 	source.Locations().Learn(0, 0, path(1, 10), 0)
@@ -139,7 +140,7 @@ func TestRepairDoesNotWaitForLostRoster(t *testing.T) {
 }
 
 // After the longer pause the node counts as dead, and its peers have removed it.
-func TestPauseCostsWhatIsMissing(t *testing.T) {
+func TestRepairAfterAPauseTransfersOnlyWhatIsMissing(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, pause := range []time.Duration{2500 * time.Millisecond, 20 * time.Second} {
 		inBubble(t, 120, func(w *world) {

@@ -14,7 +14,7 @@ import (
 )
 
 func TestShortcutsSaveTheCallToAnOwner(t *testing.T) {
-	const step = 1000 // of an active request
+	const step = 1000 // the cost of one active request
 	for _, c := range []struct {
 		name       string
 		own, other ledger.Candidate
@@ -45,7 +45,8 @@ func TestShortcutsSaveTheCallToAnOwner(t *testing.T) {
 	}
 }
 
-// startSettled starts three nodes that are delay apart, and waits until the handovers are over.
+// startSettled starts three nodes with the given network delay between them, and waits until the
+// handovers of ownership are over.
 func (w *world) startSettled(backends int, delay time.Duration) {
 	w.Net.SetStreams(delay*9/10, delay/5)
 	w.start(3, backends, nil)
@@ -53,7 +54,7 @@ func (w *world) startSettled(backends int, delay time.Duration) {
 	time.Sleep(handover + time.Second)
 }
 
-// ownedBy returns the numbers of a node's backends.
+// ownedBy returns the indexes of the backends that a node owns.
 func (w *world) ownedBy(n *testNode, backends int) (list []int) {
 	v := n.c.owners.view.Load()
 	for i := range backends {
@@ -64,8 +65,8 @@ func (w *world) ownedBy(n *testNode, backends int) (list []int) {
 	return list
 }
 
-// limitedOrder is an order over some backends with so many slots each. The first is the cheapest by
-// far.
+// limitedOrder returns an order for the given backends, each with the given number of slots. The
+// first is by far the cheapest.
 func (n *testNode) limitedOrder(slots int32, backends ...int) *ledger.Order {
 	o := n.order(0, -1)
 	for i, b := range backends {
@@ -224,7 +225,7 @@ func TestSilentOwnerCostsNeitherASlotNorTheNextOwnersTime(t *testing.T) {
 
 func TestReserveFrameMayEndWithLimits(t *testing.T) {
 	for name, c := range map[string]struct {
-		limits []int32 // of an unknown backend and of one with a request
+		limits []int32 // for an unknown backend, and for one with a request
 		want   int64
 	}{
 		"a release without slots": {nil, 2},

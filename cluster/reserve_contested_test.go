@@ -53,7 +53,7 @@ func TestNodesWithoutAnOwnerExceedItsLimitByOneEachAtMost(t *testing.T) {
 	}
 }
 
-// A node does not know yet that the others have read the same edit, so each one takes itself for
+// A node does not know yet that the others have read the same edit, so each one believes that it is
 // the owner.
 func TestNodesThatGetABackendTogetherTakeEachSlotOnce(t *testing.T) {
 	for _, apart := range []time.Duration{0, 2 * time.Millisecond, 60 * time.Millisecond, newOwnerWait(1)} {
@@ -85,7 +85,7 @@ func TestNodesThatGetABackendTogetherTakeEachSlotOnce(t *testing.T) {
 	}
 }
 
-func TestNewOwnerKeepsSlotsFromPeersTooButDelaysNoRequestWithoutALimit(t *testing.T) {
+func TestNewOwnerWithholdsSlotsFromAllNodesButDelaysNoUnlimitedRequest(t *testing.T) {
 	inBubble(t, 147, func(w *world) {
 		w.startSettled(0, time.Millisecond)
 		for _, n := range w.Nodes {
@@ -103,9 +103,9 @@ func TestNewOwnerKeepsSlotsFromPeersTooButDelaysNoRequestWithoutALimit(t *testin
 	})
 }
 
-// The backends of a starting node are in use, and a refusal would send their conversations
-// elsewhere.
-func TestStartingNodeGivesSlotsAwayAtOnce(t *testing.T) {
+// The backends of a starting node are in use, and reporting them as full would send their
+// conversations elsewhere.
+func TestStartingNodeGrantsSlotsAtOnce(t *testing.T) {
 	inBubble(t, 148, func(w *world) {
 		w.startSettled(0, time.Millisecond)
 		n := w.Nodes[0]

@@ -86,7 +86,7 @@ func TestSubtotalsCountWithAndWithoutWindows(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		frame []byte
-		want  ledger.Windows // with the node's own
+		want  ledger.Windows // including the node's own
 	}{{"with windows", frame, ledger.Windows{Prompts: 10, Answers: 6}}, {"without windows", head, memory.Windows}} {
 		n.Deliver("n1", wire.Subtotals, c.frame)
 		if got := book.Occupancy(0); got.Prompts != 14 || got.Windows != c.want {
@@ -95,7 +95,8 @@ func TestSubtotalsCountWithAndWithoutWindows(t *testing.T) {
 	}
 }
 
-// The reservation begins and ends between two held sets, which are both empty.
+// The reservation begins and ends between two periodic reports of the node's reservations, which
+// are both empty.
 func TestReleaseThatAFullLaneDropsReachesTheOwner(t *testing.T) {
 	inBubble(t, 132, func(w *world) {
 		w.start(2, 1, nil)
@@ -105,7 +106,7 @@ func TestReleaseThatAFullLaneDropsReachesTheOwner(t *testing.T) {
 			n = w.Nodes[1]
 		}
 		toOwner := n.c.peers.all()[0].connected()
-		for range 5 { // the routine repair may heal one by chance
+		for range 5 { // the periodic repair may hide a single loss by chance
 			time.Sleep(2*heldEvery + time.Second)
 			n.reserve(1, 0)
 			time.Sleep(20 * time.Millisecond)

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Each node in turn has the requests, so that it is the backend's owner once.
+// Each node in turn sends the requests, so that the sender is the backend's owner once.
 func TestRequestsCountOnTheirEngineWhicheverNodesListIt(t *testing.T) {
 	for sender := range 3 {
 		inBubble(t, 140, func(w *world) {
@@ -20,8 +20,8 @@ func TestRequestsCountOnTheirEngineWhicheverNodesListIt(t *testing.T) {
 				n.fleet.Remove(id)
 				n.loads.Reset(number)
 			}
-			// count looks at once, and until held sets and the owner's handover have had their
-			// time.
+			// count checks the load at once, and keeps checking until the periodic reports and the
+			// owner's handover are over.
 			count := func(when string, want int64, nodes ...*testNode) {
 				t.Helper()
 				for range 100 {

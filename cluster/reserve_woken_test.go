@@ -16,7 +16,8 @@ import (
 
 const wokenTestSlots = 8
 
-// tickStopper is a service that holds up its node's ticks, which a paused host alone does not.
+// tickStopper is a service that blocks its node's ticks. Pausing the host does not do that by
+// itself.
 type tickStopper struct{ until atomic.Pointer[time.Time] }
 
 func (s *tickStopper) Register(*Host) Hooks {
@@ -27,8 +28,8 @@ func (s *tickStopper) Register(*Host) Hooks {
 	}}
 }
 
-// startStoppable starts three nodes with one backend. hang stops a node for a time, and calls
-// meanwhile shortly before that is over.
+// startStoppable starts three nodes with one backend. hang freezes a node for the given time, and
+// calls meanwhile shortly before the node resumes.
 func (w *world) startStoppable() (hang func(n *testNode, length time.Duration, meanwhile func())) {
 	stoppers := make(map[string]*tickStopper)
 	w.Net.SetStreams(time.Millisecond, 0)
@@ -66,9 +67,9 @@ func (n *testNode) takeSlots(count int) int {
 	return int(granted.Load())
 }
 
-// Each node hangs in turn, so that it is the backend's owner once. Its links outlast only the first
-// two hangs.
-func TestWokenNodeGivesAwayNoSlotThatPeersHaveTaken(t *testing.T) {
+// Each node hangs in turn, so that it is the backend's owner once. Its links survive only the two
+// shortest hangs.
+func TestResumedNodeGrantsNoSlotThatPeersHaveTaken(t *testing.T) {
 	for _, length := range []time.Duration{400 * time.Millisecond, time.Second, 2 * time.Second, 4 * time.Second, 10 * time.Second} {
 		for i := range 3 {
 			t.Run(fmt.Sprint("n", i, " for ", length), func(t *testing.T) {
@@ -115,7 +116,7 @@ func TestWokenOwnerLeavesTheDecisionToItsPeersUntilItHasHeardAll(t *testing.T) {
 		hang := w.startStoppable()
 		owner, silent, asking := w.ownerAndPeers()
 		hang(owner, 500*time.Millisecond, silent.Host.Pause)
-		asking.c.peers.get(owner.Name).connected().Ping() // or a ping from during the hang makes the owner seem too far to ask
+		asking.c.peers.get(owner.Name).connected().Ping() // otherwise a ping from during the hang makes the owner seem too slow to ask
 		time.Sleep(10 * time.Millisecond)
 		for _, isBehind := range []bool{true, false} {
 			o := asking.order(1, 0)
@@ -128,8 +129,8 @@ func TestWokenOwnerLeavesTheDecisionToItsPeersUntilItHasHeardAll(t *testing.T) {
 	})
 }
 
-// While two nodes disagree about the members, each books without the other, and only its subtotals
-// tell of that.
+// While two nodes disagree about the members, each makes reservations without the other, and only
+// its subtotals reveal them.
 func TestOwnerCountsSubtotalsOverANewLinkAndOfAPeerThatIsNoMember(t *testing.T) {
 	for name, disturb := range map[string]func(owner, busy *testNode){
 		"new link": func(owner, busy *testNode) { busy.c.peers.get(owner.Name).needsSubtotals.Store(true) },
@@ -165,7 +166,7 @@ func (h *hangingWaiter) wait(ctx context.Context, signal <-chan struct{}, limit 
 	return clockWaiter{}.wait(ctx, signal, limit)
 }
 
-func TestNodeThatHangsDuringACallGivesAwayNoSlotThatPeersHaveTaken(t *testing.T) {
+func TestNodeThatHangsDuringACallGrantsNoSlotThatPeersHaveTaken(t *testing.T) {
 	inBubble(t, 149, func(w *world) {
 		hang := w.startStoppable()
 		_, woken, busy := w.ownerAndPeers()
@@ -193,7 +194,7 @@ func TestNodeThatHangsDuringABackOffCatchesUpBeforeItGoesOn(t *testing.T) {
 }
 
 // The new node gets its link to the node that has filled the backends only after 300 ms.
-func TestStartingNodeGivesAwayNoSlotUntilItHasHeardAllPeers(t *testing.T) {
+func TestStartingNodeGrantsNoSlotUntilAllPeersHaveReported(t *testing.T) {
 	const backends = 12
 	inBubble(t, 151, func(w *world) {
 		w.startSettled(backends, time.Millisecond)
@@ -202,7 +203,7 @@ func TestStartingNodeGivesAwayNoSlotUntilItHasHeardAllPeers(t *testing.T) {
 			busy.takeSlot(1, b)
 		}
 		time.Sleep(TickInterval)
-		w.Net.SetPackets(0, 0, 0, 100*time.Millisecond, 0) // or gossip brings the loads at once
+		w.Net.SetPackets(0, 0, 0, 100*time.Millisecond, 0) // otherwise gossip would deliver the loads at once
 		starting := w.addNode("a", backends, busy, 300*time.Millisecond)
 		w.Eventually("linked", 250*time.Millisecond, func() string {
 			if asking.c.owners.isLive(starting.Name) && asking.c.peers.get(starting.Name).Linked() {
@@ -224,8 +225,8 @@ func TestStartingNodeGivesAwayNoSlotUntilItHasHeardAllPeers(t *testing.T) {
 	})
 }
 
-// A peer that hears of a new member first moves its holds there, while the backend's owner so far
-// still takes itself for that.
+// A peer that learns of a new member first moves its reservations there, while the backend's
+// previous owner still believes that it is the owner.
 func TestOwnerCountsTheRequestsThatAPeerHasMovedToAnotherOwner(t *testing.T) {
 	inBubble(t, 152, func(w *world) {
 		w.startStoppable()

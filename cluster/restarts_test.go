@@ -15,10 +15,10 @@ import (
 	"kvca/state/ring"
 )
 
-// To see one story again: go test ./cluster -run RestartsKeep -schedule SEED.
+// To repeat one run: go test ./cluster -run RestartsKeep -schedule SEED.
 var restartSeeds = flag.Uint64("restart-seeds", 9, "the last seed of TestStudyRestartsKeepWhatALoneNodeKnows")
 
-// Nodes join, leave and restart, singly and in groups, with busy and quiet spells and late links.
+// Nodes join, leave and restart, singly and in groups, with busy and quiet periods and slow links.
 // One ready node always remains.
 func TestRestartsKeepWhatALoneNodeKnows(t *testing.T) {
 	longtest.SkipIfShort(t)
@@ -44,20 +44,23 @@ func playRestarts(t *testing.T, first, last uint64) {
 const (
 	storyNodes    = 6
 	storyBackends = 4
-	// maxLinkDelay leaves a new node time to fetch the map before it is ready without.
+	// maxLinkDelay leaves a new node enough time to fetch the block map before it becomes ready
+	// without one.
 	maxLinkDelay = readyAfter / 2
 )
 
-// restartStory is one story, and the map of a lone node that has seen all its requests.
+// restartStory is one random run. It also has the block map of a standalone node that has seen all
+// the run's requests.
 type restartStory struct {
 	*schedule
 	seed     uint64
-	mirror   int // of every backend, 0 for none
+	mirror   int // the limit on each backend's blocks, 0 for none
 	maxBytes int64
 	lone     *blockmap.Map
 }
 
-// newRestartStory lets the seed choose what is full: nothing, the mirrors, or the map.
+// newRestartStory lets the seed choose what fills up: nothing, each backend's part of the block map
+// (its mirror), or the whole map.
 func newRestartStory(w *world, seed uint64) *restartStory {
 	r := &restartStory{schedule: &schedule{world: w, backends: storyBackends}, seed: seed, maxBytes: 8 << 20}
 	switch seed % 3 {
@@ -85,7 +88,7 @@ func (r *restartStory) newMap() *blockmap.Map {
 	return m
 }
 
-// configure gives a node the story's map. A third of its links come up late.
+// configure gives a node the run's kind of block map. A third of its links come up late.
 func (r *restartStory) configure(c *Config) {
 	c.Map = r.newMap()
 	c.Dial = lateDial(c.Dial, func(addr string) time.Duration {
@@ -130,7 +133,8 @@ func (r *restartStory) play() {
 	r.expectKnown(0.99)
 }
 
-// expectKnown fails unless every ready node knows that share of what the lone node knows.
+// expectKnown fails unless every ready node knows at least the given share of what the standalone
+// node knows.
 func (r *restartStory) expectKnown(least float64) {
 	for _, n := range r.ready() {
 		if share := r.knownShare(n); share < least {
@@ -162,7 +166,7 @@ func (r *restartStory) step() {
 	}
 }
 
-// some returns one of the nodes, or a group of them.
+// some returns a random non-empty subset of the nodes.
 func (r *restartStory) some(list []*testNode) []*testNode {
 	r.rng.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
 	return list[:min(len(list), 1+r.rng.IntN(storyNodes))]
@@ -172,7 +176,7 @@ func (r *restartStory) ready() []*testNode {
 	return slices.DeleteFunc(r.Living(), func(n *testNode) bool { return !n.c.Ready() })
 }
 
-// dispensable returns the living nodes but for one ready one.
+// dispensable returns the live nodes except one ready node.
 func (r *restartStory) dispensable() []*testNode {
 	ready := r.ready()
 	stays := ready[r.rng.IntN(len(ready))]
@@ -216,8 +220,8 @@ func (r *restartStory) restartOneByOne() {
 	}
 }
 
-// serve plays turns at the ready nodes. Conversations share a system prompt, and some of the latest
-// go on.
+// serve sends turns to the ready nodes. The conversations share a system prompt, and some of the
+// recent ones continue.
 func (r *restartStory) serve(turns int) {
 	r.note("%d turns at %v", turns, time.Since(r.epoch))
 	for range turns {
@@ -238,7 +242,8 @@ func (r *restartStory) serve(turns int) {
 	time.Sleep(2 * defaultFlush)
 }
 
-// knownShare returns how many of the blocks that the lone node would match a node matches.
+// knownShare returns the blocks that a node matches, as a share of those that the standalone node
+// matches.
 func (r *restartStory) knownShare(n *testNode) float64 {
 	known, all := 0, 0
 	for _, t := range r.talks {

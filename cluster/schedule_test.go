@@ -9,16 +9,15 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// Random schedules: requests and faults in any order. Whatever happened, when it
-// is over the nodes are one cluster again: maps equal, books exact, loads zero
-// at rest.
+// A schedule is a random sequence of requests and faults. After any schedule, the nodes must form
+// one cluster again, with equal block maps, exact ledgers, and no load when idle.
 //
-// To see one again: go test ./cluster -run Schedules -schedule SEED.
+// To repeat one schedule: go test ./cluster -run Schedules -schedule SEED.
 var oneSchedule = flag.Uint64("schedule", 0, "run only the schedule of this seed")
 
 const (
 	schedules = 120
-	// quickSchedules of them are no study, so they also run under the race detector.
+	// The first quickSchedules are not a study, so they also run under the race detector.
 	quickSchedules = 20
 )
 
@@ -43,7 +42,7 @@ func playSchedules(t *testing.T, first, last uint64) {
 	}
 }
 
-// schedule is one story.
+// schedule is one random sequence of requests and faults.
 type schedule struct {
 	*world
 	backends int
@@ -53,7 +52,7 @@ type schedule struct {
 	happened []string
 }
 
-// talk is a conversation: its chain so far and who holds it.
+// talk is a conversation: its chain so far, and the backend that has it cached.
 type talk struct {
 	chain  []uint64
 	holder int
@@ -123,7 +122,7 @@ func (s *schedule) note(format string, args ...any) {
 	s.happened = append(s.happened, fmt.Sprintf(format, args...))
 }
 
-// request is one turn of some conversation.
+// request sends one turn of a random conversation.
 func (s *schedule) request(n *testNode) {
 	if len(s.talks) == 0 || s.chance(30) {
 		s.talks = append(s.talks, talk{holder: -1})

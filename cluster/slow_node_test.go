@@ -32,7 +32,7 @@ func checkSlowNodes(t *testing.T, count int) {
 			for k, when := range moments {
 				kept, _ := w.talks(others, 40, 20, 0, 5000)
 				mean[k] += kept / float64(count)
-				if kept < 0.9 { // of 160 follow-ups, up to 6 move for chance differences of load
+				if kept < 0.9 { // of 160 follow-ups, up to 6 move because of random differences in load
 					t.Errorf("%s is slow: %s the others keep %.3f of follow-ups, want 0.9", slow.Name, when, kept)
 				}
 				time.Sleep(12 * time.Second)
@@ -47,7 +47,7 @@ func checkSlowNodes(t *testing.T, count int) {
 	})
 }
 
-func TestCopiesMeetWhenTheirHomeIsLate(t *testing.T) {
+func TestIdenticalRequestsShareABackendEvenIfTheirPrefixOwnerIsSlow(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 111, func(w *world) {
 		fronts := w.startFronts(4, 16, 250*time.Microsecond)
@@ -57,7 +57,7 @@ func TestCopiesMeetWhenTheirHomeIsLate(t *testing.T) {
 			for fronts[0].c.owners.view.Load().ring.Owner(req.Chain[7]) != "n3" {
 				req = w.newPrompt(64)
 			}
-			req.MaxOutputTokens = 1 // six long answers would be worth a second backend
+			req.MaxOutputTokens = 1 // six long responses would justify a second backend
 			began := time.Now()
 			counts := routeTogether(fronts[:3], slices.Repeat([]*query.Request{req}, 6), 0)
 			if took := time.Since(began); len(counts) != 1 || took > 100*time.Millisecond {

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestBackendIDsAreWhatTheyLookLike(t *testing.T) {
+func TestBackendIDsAllowOnlyUnambiguousCharacters(t *testing.T) {
 	for _, id := range []string{
 		"a", "gpu-1", "GPU_1.rack@eu", "sim-0", "10.0.0.1:8000", "vllm-0.default:8000", "_http._tcp.vllm:80", "[::1]:9", "[fe80::1%eth0]:8000", "...",
 		strings.Repeat("x", MaxBackendID),

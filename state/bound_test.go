@@ -2,7 +2,7 @@ package state
 
 import "testing"
 
-func TestNearBoundIsSaidOnceUntilItFallsBelow(t *testing.T) {
+func TestNearBoundFiresOncePerCrossing(t *testing.T) {
 	before, said := 0, 0
 	for _, now := range []int{799, 800, 801, 900, 1200, 801, 800, 850, 900} {
 		if NearBound(before, now, 1000) {

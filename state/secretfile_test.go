@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestOnlyPathsAreRepeated(t *testing.T) {
+func TestMaybeSecretDistinguishesPathsFromSecrets(t *testing.T) {
 	dir := t.TempDir()
 	t.Chdir(dir)
 	if err := os.WriteFile("token", nil, 0o600); err != nil {
@@ -33,7 +33,7 @@ func TestOnlyPathsAreRepeated(t *testing.T) {
 	}
 }
 
-func TestOpenToLooksAtTheRightsThatAreAskedFor(t *testing.T) {
+func TestOpenToChecksTheGivenPermissionBits(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "key")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)

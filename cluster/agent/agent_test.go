@@ -22,8 +22,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fakeNode is a node as agents see it: it says what the test has it say, and keeps what
-// it hears.
+// fakeNode is a node as agents see it. It sends what the test tells it to, and records what it
+// receives.
 type fakeNode struct {
 	t     *testing.T
 	acks  bool
@@ -34,7 +34,7 @@ type fakeNode struct {
 	links  int
 	offers []wire.SourceOffer
 	node   *node
-	bytes  int // not acknowledged
+	bytes  int // received but not acknowledged
 	most   int
 }
 
@@ -134,7 +134,7 @@ func after(d time.Duration) {
 	synctest.Wait()
 }
 
-func TestNodeIsToldWhatItWantsAndNoMore(t *testing.T) {
+func TestAgentStreamsOnlyTheSourcesThatTheNodeWants(t *testing.T) {
 	h := &fakeNode{acks: true}
 	withAgentAndNode(t, h, func(a *Agent) {
 		m := sinkOf(t, a)
@@ -164,7 +164,7 @@ func TestNodeIsToldWhatItWantsAndNoMore(t *testing.T) {
 			t.Error("a new stream does not begin with nothing")
 		}
 		want(true)
-		h.peer.Send(link.Deltas, wire.KVWant, wire.AppendWant(nil, wire.SourceID{Key: ring.Key("other")}, true)) // not its own
+		h.peer.Send(link.Deltas, wire.KVWant, wire.AppendWant(nil, wire.SourceID{Key: ring.Key("other")}, true)) // a source that the agent does not have
 		after(time.Second)
 		if s := a.Status(); s.Node != "n0" || s.Problem != "" || !isStreaming(a) || h.links != 1 {
 			t.Errorf("%+v over %d links", s, h.links)
@@ -172,7 +172,7 @@ func TestNodeIsToldWhatItWantsAndNoMore(t *testing.T) {
 	})
 }
 
-func TestLittleIsUnderWay(t *testing.T) {
+func TestUnacknowledgedBytesAreBounded(t *testing.T) {
 	longtest.SkipIfShort(t)
 	h := &fakeNode{wants: true}
 	withAgentAndNode(t, h, func(a *Agent) {
@@ -191,7 +191,7 @@ func TestLittleIsUnderWay(t *testing.T) {
 	})
 }
 
-func TestLostLinkIsMadeAgainAndToldAll(t *testing.T) {
+func TestAgentReconnectsAndResendsEverything(t *testing.T) {
 	h := &fakeNode{wants: true, acks: true}
 	withAgentAndNode(t, h, func(a *Agent) {
 		m := sinkOf(t, a)
@@ -254,7 +254,7 @@ rack2	fedcba9876543210	b2
 	}
 }
 
-func TestAllFaultsOfCredentialsAreNamedAndNoToken(t *testing.T) {
+func TestCredentialErrorsAreAllReportedWithoutTokens(t *testing.T) {
 	c, err := ReadCredentials(strings.NewReader(strings.Join([]string{
 		"a0 tooshort b0",
 		"a1 0123456789abcdef",
@@ -291,7 +291,7 @@ func FuzzReadCredentials(f *testing.F) {
 	})
 }
 
-func TestConfigNamesAllFaults(t *testing.T) {
+func TestConfigReportsAllErrors(t *testing.T) {
 	_, err := New(Config{Nodes: []string{"n0"}, Token: []byte("short"), MaxBytes: -1, Backends: []Backend{{ID: ""}, {ID: "b"}, {ID: "b", Ranks: -1}}})
 	if err == nil {
 		t.Fatal("taken")

@@ -14,12 +14,12 @@ import (
 	"kvca/state/kvindex"
 )
 
-// failer is a test, or a property that is checked.
+// failer is a *testing.T or a *rapid.T.
 type failer interface {
 	Fatalf(format string, args ...any)
 }
 
-// node is a node's end of a stream: what it was told lies in a source.
+// node is the receiving end of a stream. It applies what it receives to source.
 type node struct {
 	source *kvindex.Source
 	epoch  uint64
@@ -54,7 +54,7 @@ func holdings(s *kvindex.Source) map[uint64]kvindex.Held {
 	return held
 }
 
-// apply takes one part off the wire.
+// apply decodes one part of the stream, and applies it.
 func (n *node) apply(t failer, part wire.Part, events []byte) {
 	if part.Begin {
 		n.source.Reset()
@@ -82,7 +82,8 @@ func (n *node) apply(t failer, part wire.Part, events []byte) {
 	}
 }
 
-// drain takes at most so many parts and says whether all is told.
+// drain applies at most the given number of parts, and reports whether the replica has nothing more
+// to send.
 func (n *node) drain(t failer, m *Replica, parts int) bool {
 	for range parts {
 		part, events, ok := m.nextPart(nil)
@@ -94,7 +95,7 @@ func (n *node) drain(t failer, m *Replica, parts int) bool {
 	return false
 }
 
-// engine makes up events as an engine would, and some that it would not.
+// engine generates random KV events, including some that a real engine would not send.
 type engine struct {
 	*rapid.T
 	hashes []uint64
@@ -110,7 +111,8 @@ func (e *engine) store() *kvindex.Stored {
 	}
 	last := s.Parent
 	for range n {
-		// A hash names its prefix: here the parent's, and what is drawn.
+		// A hash identifies the whole prefix, so derive it from the parent's hash and the drawn
+		// token.
 		token := uint32(rapid.IntRange(0, 2).Draw(e.T, "token"))
 		last = (last*31+uint64(token)+7)*2 + uint64(len(s.Salt))
 		s.Hashes, s.Tokens = append(s.Hashes, last), append(s.Tokens, token, uint32(last))
@@ -122,7 +124,8 @@ func (e *engine) store() *kvindex.Stored {
 	return s
 }
 
-// offload says by name alone that blocks that are held are in another tier too.
+// offload returns an event that adds some cached blocks to the CPU tier. It has only their hashes,
+// and no tokens.
 func (e *engine) offload(m *Replica) *kvindex.Stored {
 	s := &kvindex.Stored{Tier: kvindex.CPU}
 	for _, h := range e.hashes {
@@ -137,9 +140,9 @@ func (m *Replica) hasGhost(hashes []uint64) bool {
 	return slices.ContainsFunc(hashes, func(h uint64) bool { return m.blocks[h] != nil && m.blocks[h].held() == 0 })
 }
 
-// What a node was told is what it would know had it heard the engine itself, at
-// whatever moments streams begin, break off and get on.
-func TestNodeKnowsWhatItWouldHaveHeard(t *testing.T) {
+// Through an agent, a node learns exactly what it would learn from the engine's own events, no
+// matter when streams begin, break and make progress.
+func TestNodeLearnsTheSameThroughAnAgentAsDirectly(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		direct := newSource(t)
 		m := newReplica("b", wire.SourceID{Key: 1}, &memory{maxBytes: 1 << 30}, func() {})
@@ -151,7 +154,7 @@ func TestNodeKnowsWhatItWouldHaveHeard(t *testing.T) {
 			case 0, 1, 2, 3:
 				s := e.store()
 				if s.Tokens == nil && m.hasGhost(s.Hashes) {
-					continue // a source has forgotten what they are, a mirror has not
+					continue // a source has forgotten these blocks' tokens, but the replica has not
 				}
 				a, b := direct.Store(s), m.Store(s)
 				if errors.Is(a, kvindex.ErrOrphan) != errors.Is(b, kvindex.ErrOrphan) {
@@ -183,7 +186,7 @@ func TestNodeKnowsWhatItWouldHaveHeard(t *testing.T) {
 			case 13, 14:
 				if len(e.hashes) > 0 {
 					hash, on := rapid.SampledFrom(e.hashes).Draw(t, "checkpoint"), rapid.Bool().Draw(t, "on")
-					if b := m.blocks[hash]; b != nil && b.tokens != nil { // a source takes none for a block without tokens
+					if b := m.blocks[hash]; b != nil && b.tokens != nil { // a source accepts no checkpoint for a block without tokens
 						direct.SetCheckpoint(hash, on)
 						m.SetCheckpoint(hash, on)
 					}
@@ -203,7 +206,7 @@ func TestNodeKnowsWhatItWouldHaveHeard(t *testing.T) {
 	})
 }
 
-// checkMirror looks whether nothing is left that nobody needs.
+// checkMirror checks the replica's counters, and that it keeps no block that is no longer needed.
 func checkMirror(t failer, m *Replica) {
 	bytes, held, listed := int64(0), 0, 0
 	for _, b := range m.blocks {
@@ -237,7 +240,7 @@ func chainOf(n int) *kvindex.Stored {
 	return s
 }
 
-func TestLongChainIsToldInBoundedParts(t *testing.T) {
+func TestLongChainIsSentInBoundedParts(t *testing.T) {
 	longtest.SkipIfShort(t)
 	longtest.SkipIfRaced(t)
 	m := newReplica("b", wire.SourceID{}, &memory{maxBytes: 1 << 30}, func() {})
@@ -245,7 +248,7 @@ func TestLongChainIsToldInBoundedParts(t *testing.T) {
 	if err := m.Store(s); err != nil {
 		t.Fatal(err)
 	}
-	m.Remove(s.Hashes[:59_999], kvindex.GPU) // its last block needs all others
+	m.Remove(s.Hashes[:59_999], kvindex.GPU) // the last block still needs all its ancestors
 	n := &node{source: newSource(t)}
 	m.startStream(1)
 	for largest := 0; ; {
@@ -263,7 +266,7 @@ func TestLongChainIsToldInBoundedParts(t *testing.T) {
 	}
 }
 
-func TestChangeThatIsUndoneIsNotTold(t *testing.T) {
+func TestChangeThatIsUndoneIsNotSent(t *testing.T) {
 	m := newReplica("b", wire.SourceID{}, &memory{maxBytes: 1 << 30}, func() {})
 	m.startStream(1)
 	n := &node{source: newSource(t)}
@@ -276,7 +279,7 @@ func TestChangeThatIsUndoneIsNotTold(t *testing.T) {
 	}
 }
 
-func TestFullMemoryIsSaidAndGivenBack(t *testing.T) {
+func TestFullReplicaWarnsAndResetFreesItsMemory(t *testing.T) {
 	warned := false
 	m := newReplica("b", wire.SourceID{}, &memory{maxBytes: 40 * (blockBytes + 64), onFull: func() { warned = true }}, func() {})
 	s := chainOf(100)
@@ -290,7 +293,7 @@ func TestFullMemoryIsSaidAndGivenBack(t *testing.T) {
 	}
 }
 
-func TestBlocksOfTooLongASaltAreKnownByNameOnly(t *testing.T) {
+func TestBlocksWithAnOverlongSaltAreTrackedButNotIndexed(t *testing.T) {
 	m := newReplica("b", wire.SourceID{}, &memory{maxBytes: 1 << 30}, func() {})
 	s := chainOf(3)
 	s.Salt = string(make([]byte, wire.MaxWord+1))

@@ -45,7 +45,7 @@ func TestAnOperatorsChangesReachEveryNode(t *testing.T) {
 		learner.run(0)
 		w.have(t, "b0", "b1")
 
-		// The admin API adds to its own node before it tells.
+		// The admin API adds the backend on its own node before it announces the change.
 		added := Backend{ID: "new", URL: "http://10.0.0.9:8000", Weight: 2, Zone: "west"}
 		w.Nodes[1].fleet.Add(added)
 		if err := w.Nodes[1].c.Added(added); err != nil {
@@ -58,20 +58,21 @@ func TestAnOperatorsChangesReachEveryNode(t *testing.T) {
 			}
 		}
 
-		// One that each node was given goes too, and no roster brings it back.
+		// A backend that every node has in its configuration is removed too, and no peer's roster
+		// brings it back.
 		w.Nodes[2].c.Removed("b1")
 		w.Nodes[2].fleet.Drop("b1")
 		w.have(t, "b0", "new")
 		time.Sleep(30 * time.Second)
 		w.have(t, "b0", "new")
 
-		// Who was away learns of it, its own configuration or not.
+		// A node that was down learns of the changes, even though its own configuration differs.
 		w.Nodes[0].Kill()
 		time.Sleep(5 * time.Second)
 		w.Nodes[0].restart(2)
 		w.have(t, "b0", "new")
 
-		// A node's own operator has the last word there.
+		// An operator's later change on a node wins on that node.
 		w.Nodes[0].fleet.Add(Backend{ID: "b1", URL: "http://b1"})
 		time.Sleep(10 * time.Second)
 		if got := w.Nodes[0].ids(); !slices.Contains(got, "b1") {
@@ -123,7 +124,7 @@ func (m *mentions) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-func TestADrainOfABackendThatIsGoneIsNoFault(t *testing.T) {
+func TestDrainOfARemovedBackendIsNotAnError(t *testing.T) {
 	for _, gone := range []bool{true, false} {
 		inBubble(t, 34, func(w *world) {
 			warned := &mentions{text: "cannot apply a peer's drain"}
@@ -132,7 +133,7 @@ func TestADrainOfABackendThatIsGoneIsNoFault(t *testing.T) {
 			w.Eventually("together", 5*time.Second, w.Together)
 			fleet, asked := w.Nodes[1].fleet, make(chan struct{})
 			refuse := func(id string) error {
-				if gone { // between the roster and the drain
+				if gone { // the backend was removed between the roster and the drain
 					fleet.Remove(id)
 				}
 				close(asked)
@@ -186,7 +187,7 @@ func TestABackendThatIsReplacedIsReplacedEverywhere(t *testing.T) {
 		w.Eventually("added", 5*time.Second, everywhere("http://one"))
 		replace(w.Nodes[0], "http://two")
 		w.Eventually("replaced", 5*time.Second, everywhere("http://two"))
-		// At the same time at all nodes: one of them wins.
+		// All nodes replace the backend at the same time, and one of them wins.
 		for i, n := range w.Nodes {
 			replace(n, fmt.Sprint("http://at-", i))
 		}

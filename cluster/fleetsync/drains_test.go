@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// setHealth changes what a node reports of a backend, and lets its peers hear of that.
+// setHealth changes what a node reports of a backend, and announces the change to its peers.
 func (n *testNode) setHealth(id, health string) {
 	n.fleet.mu.Lock()
 	n.fleet.list[slices.IndexFunc(n.fleet.list, func(b Backend) bool { return b.ID == id })].Health = health

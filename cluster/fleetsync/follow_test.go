@@ -37,7 +37,8 @@ func TestNodeFollowsTheCommandsOfItsPeers(t *testing.T) {
 	})
 }
 
-// awaitRole waits until the node has this role for its first backend, and these waits.
+// awaitRole waits until the node's first backend has a role, and the role changes wait for certain
+// nodes. want has both, as in "prefill map[b0:[n2]]".
 func (n *testNode) awaitRole(want string) {
 	n.w.T.Helper()
 	n.w.Eventually(n.Name+" has "+want, time.Minute, func() string {

@@ -18,7 +18,7 @@ type world struct {
 	log *slog.Logger // may be nil
 }
 
-// testNode is one node over all runs of its process.
+// testNode is one node. It outlives restarts of the node's process.
 type testNode struct {
 	simcluster.Node
 	w     *world
@@ -78,7 +78,7 @@ func (n *testNode) restart(backends int) {
 	n.run(backends)
 }
 
-// testFleet is a pool with nothing behind it.
+// testFleet is a fake backend pool without engines.
 type testFleet struct {
 	mu      sync.Mutex
 	n       *testNode
@@ -92,7 +92,7 @@ type testFleet struct {
 	roleWaits RoleWaits
 	suspected []string
 	commands  []string
-	calls     int // of FollowSettings
+	calls     int // counts the calls of FollowSettings
 }
 
 func (f *testFleet) Backends() []Backend {

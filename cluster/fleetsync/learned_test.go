@@ -30,7 +30,7 @@ func TestOnlyALearnedBackendTakesItsPeersGroupAndLockstep(t *testing.T) {
 	})
 }
 
-// FollowSettings changes all settings in place but the URL and the slots, which it ignores.
+// FollowSettings updates all settings in place except the URL and the slots, which it ignores.
 func (f *testFleet) FollowSettings(theirs Backend) (bool, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -149,7 +149,7 @@ func TestBackendsAndDrainsAreLearned(t *testing.T) {
 	})
 }
 
-func TestLearnedBackendsOutliveTheirGiver(t *testing.T) {
+func TestLearnedBackendsOutliveTheNodeThatSharedThem(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 11, func(w *world) {
 		learns := func(c *Config) { c.LearnBackends = true }
@@ -186,7 +186,7 @@ func TestLearnedBackendsOutliveTheirGiver(t *testing.T) {
 	})
 }
 
-func TestStatusTellsWhichSettingsDiffer(t *testing.T) {
+func TestStatusReportsWhichSettingsDiffer(t *testing.T) {
 	inBubble(t, 12, func(w *world) {
 		w.start(2, 1, nil)
 		for _, n := range w.Nodes {

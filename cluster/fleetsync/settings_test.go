@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Facts of one version are ordered by their values, so only a change and its reversal show that
-// versions count.
+// Facts with the same version are ordered by their values. So only a change followed by its
+// reversal shows that the version is compared.
 func TestSettingsAgreeAfterAChangeAndItsReversal(t *testing.T) {
 	inBubble(t, 12, func(w *world) {
 		w.start(2, 1, func(c *Config) { c.Settings = map[string]string{"policy": "cost"} })

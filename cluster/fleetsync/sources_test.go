@@ -53,7 +53,7 @@ func TestRemovalHoldsForDiscoveredBackendsUntilItEnds(t *testing.T) {
 }
 
 func TestSourcesLeaveRoomInARosterFrame(t *testing.T) {
-	models := slices.Repeat([]string{strings.Repeat("<", 512)}, 1024) // JSON spells it in six bytes
+	models := slices.Repeat([]string{strings.Repeat("<", 512)}, 1024) // JSON escapes each "<" as six bytes
 	text, err := json.Marshal(boundSources(slices.Repeat([]state.SourceSummary{{Models: models}}, 8)))
 	if err != nil || len(text) > link.MaxFrame/2 {
 		t.Errorf("%d bytes, error %v", len(text), err)

@@ -24,7 +24,7 @@ import (
 
 const testToken = "0123456789abcdef"
 
-// agentWorld is a cluster of nodes with a precise index, and agents beside it.
+// agentWorld is a cluster of nodes with a KV index, plus agents.
 type agentWorld struct {
 	*world
 	credentials atomic.Pointer[agent.Credentials]
@@ -47,7 +47,7 @@ func (y *agentWorld) admit(lines string) {
 	y.credentials.Store(&c)
 }
 
-// runAgent is an agent with its engine, on a host of its own.
+// runAgent is an agent with its engine, on its own host.
 type runAgent struct {
 	*agent.Agent
 	fakeEngine
@@ -56,8 +56,8 @@ type runAgent struct {
 	stop func()
 }
 
-// agent runs an agent of that credential that describes backend, and calls the nodes
-// given.
+// agent runs an agent with the named credential. It reports the given backend, and dials the given
+// nodes.
 func (y *agentWorld) agent(name, host, backend string, to ...*testNode) *runAgent {
 	h := y.Net.Host(host)
 	cfg := agent.Config{
@@ -92,7 +92,7 @@ func (y *agentWorld) agent(name, host, backend string, to ...*testNode) *runAgen
 	return r
 }
 
-// store has the engine hold some more runs of blocks.
+// store adds runs of blocks to the engine's cache.
 func (r *runAgent) store(rng *rand.Rand, runs, blocks int) {
 	for range runs {
 		s := run(rng, blocks)
@@ -102,7 +102,7 @@ func (r *runAgent) store(rng *rand.Rand, runs, blocks int) {
 	r.sink.SetLive(true)
 }
 
-// known is empty when all nodes know what the engine holds.
+// known returns a condition that gives "" once all nodes know what the engine has cached.
 func (y *agentWorld) known(e *fakeEngine, read bool) func() string {
 	return func() string {
 		for _, n := range y.Living() {
@@ -185,7 +185,7 @@ func TestSilentAgentIsForgotten(t *testing.T) {
 	})
 }
 
-func TestCopyThatIsCutBeginsAnew(t *testing.T) {
+func TestInterruptedCopyStartsOver(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inVirtualTime(t, 3, func(w *world) {
 		w.Net.SetStreams(5*time.Millisecond, time.Millisecond)
@@ -200,17 +200,18 @@ func TestCopyThatIsCutBeginsAnew(t *testing.T) {
 			w.Net.CutStreams(a.host, w.Nodes[1].Name)
 			w.Net.CutStreams(w.Nodes[0].Name, w.Nodes[1].Name)
 		}
-		// What change did is not known to the agent: begin anew, as a feed would.
+		// The agent has not seen what change did, so reset it and store everything again, as a feed
+		// would.
 		a.sink.Reset()
 		for _, s := range a.runs {
 			a.sink.Store(s)
 		}
-		time.Sleep(20 * time.Second) // to poll would compare 40,000 blocks each time
+		time.Sleep(20 * time.Second) // polling would compare 40,000 blocks each time
 		w.Eventually("full copy", 0, y.known(&a.fakeEngine, true))
 	})
 }
 
-func TestAgentWithoutTheTokenIsNotHeard(t *testing.T) {
+func TestAgentWithAWrongTokenIsRejected(t *testing.T) {
 	inVirtualTime(t, 4, func(w *world) {
 		y := newAgentWorld(w, 1, "rack another-token-of-it b0")
 		a := y.agent("rack", "engine0", "b0", w.Nodes...)
@@ -288,7 +289,7 @@ func TestNewerAgentTakesThePlaceOfAnOlder(t *testing.T) {
 	})
 }
 
-func TestOwnFeedComesBeforeAgents(t *testing.T) {
+func TestOwnFeedTakesPrecedenceOverAgents(t *testing.T) {
 	inVirtualTime(t, 8, func(w *world) {
 		y := newAgentWorld(w, 2, "rack "+testToken+" b0")
 		a := y.agent("rack", "engine0", "b0", w.Nodes[0])
@@ -315,7 +316,7 @@ func TestOwnFeedComesBeforeAgents(t *testing.T) {
 	})
 }
 
-// rogueAgent sends what it likes once it is let in.
+// rogueAgent sends arbitrary frames once it has authenticated.
 type rogueAgent struct {
 	send func(p *link.Peer)
 	down chan struct{}

@@ -15,7 +15,7 @@ import (
 	"kvca/state/ring"
 )
 
-// pair is two linked nodes, the first of which reads b0.
+// pair returns two linked nodes, of which the first reads the KV events of b0.
 func pair(t *testing.T) (f *simCluster, e *fakeEngine, feed *Feed) {
 	f = newSimCluster(t, 1, 2, 2)
 	e = &fakeEngine{backend: "b0", runs: make(map[uint64]*kvindex.Stored)}
@@ -35,7 +35,7 @@ func pair(t *testing.T) (f *simCluster, e *fakeEngine, feed *Feed) {
 	return f, e, feed
 }
 
-func TestGoodbyeOfASourceIsSaidUntilItIsTaken(t *testing.T) {
+func TestWithdrawalOfASourceIsRetriedUntilItIsSent(t *testing.T) {
 	f, e, feed := pair(t)
 	f.refuse = func(kind byte, _ []byte) bool { return kind == wire.KVOffer }
 	feed.Close()
@@ -47,7 +47,7 @@ func TestGoodbyeOfASourceIsSaidUntilItIsTaken(t *testing.T) {
 	}
 }
 
-func TestWithdrawalThatFindsNoRoomLosesNoChangeOfAnotherSource(t *testing.T) {
+func TestWithdrawalOnAFullLaneLosesNoChangeOfAnotherSource(t *testing.T) {
 	f, e, feed := pair(t)
 	other, err := f.nodes[0].Feed("b1", 0, "m")
 	if err != nil {
@@ -68,7 +68,7 @@ func TestWithdrawalThatFindsNoRoomLosesNoChangeOfAnotherSource(t *testing.T) {
 func TestACopyThatIsDroppedAsAWholeIsAskedForAgain(t *testing.T) {
 	f, e, feed := pair(t)
 	n := f.nodes[1]
-	n.inboxes(100) // no part fits, of changes or of the copy that is asked for then
+	n.inboxes(100) // too small for any part, whether of changes or of the copy that is requested next
 	for range 3 {
 		s := run(f.rng, 50)
 		e.runs[s.Hashes[0]] = s
@@ -82,7 +82,7 @@ func TestACopyThatIsDroppedAsAWholeIsAskedForAgain(t *testing.T) {
 	}
 }
 
-func TestOldNodesAreToldOffersAndNothingElse(t *testing.T) {
+func TestOldNodesAreSentOnlyOffers(t *testing.T) {
 	f := newSimCluster(t, 1, 2, 1)
 	sent := make(map[byte]int)
 	f.refuse = func(kind byte, _ []byte) bool { sent[kind]++; return false }
@@ -183,7 +183,7 @@ func TestPublisherThatDisappearsIsReplacedByTheNext(t *testing.T) {
 	teller("n1")
 }
 
-func TestNodeWhoseOwnFeedIsDownIsToldByAPeer(t *testing.T) {
+func TestNodeWhoseOwnFeedIsDownSubscribesToAPeer(t *testing.T) {
 	f, e, _ := pair(t)
 	own, err := f.nodes[1].Feed("b0", 0, "m") // never live
 	if err != nil {
@@ -209,7 +209,7 @@ func TestNodeWhoseOwnFeedIsDownIsToldByAPeer(t *testing.T) {
 	}
 }
 
-func TestOffersWithoutEndAreBounded(t *testing.T) {
+func TestNumberOfOffersIsBounded(t *testing.T) {
 	longtest.SkipIfShort(t)
 	f, _, _ := pair(t)
 	n := f.nodes[1]
@@ -226,8 +226,7 @@ func TestOffersWithoutEndAreBounded(t *testing.T) {
 	}
 }
 
-// What a peer sends, whatever it is, does no more than spoil what is known through
-// it, and that not for long.
+// Whatever a peer sends can only corrupt the data that came from that peer, and not for long.
 func FuzzSourcesOfAPeer(f *testing.F) {
 	id := wire.SourceID{Key: ring.Key("b0")}
 	f.Add(wire.KVPart, wire.AppendHeld(wire.AppendPart(nil, &wire.Part{ID: id, Epoch: 1 << 40, Seq: 1, Begin: true, BlockSize: 4}), &kvindex.Held{Key: 1, Tiers: 1}))
@@ -253,7 +252,7 @@ func FuzzSourcesOfAPeer(f *testing.F) {
 	})
 }
 
-// BenchmarkTell tells one peer of n blocks, as a copy and as changes.
+// BenchmarkTell sends blocks to one peer, as a full copy and as changes.
 func BenchmarkTell(b *testing.B) {
 	for _, copied := range []bool{true, false} {
 		b.Run(fmt.Sprintf("copy=%v", copied), func(b *testing.B) {
@@ -275,7 +274,7 @@ func BenchmarkTell(b *testing.B) {
 
 var benchRun = run(rand.New(rand.NewPCG(1, 1)), 100_000)
 
-// benchTell has 100,000 blocks told, and waits until they are known.
+// benchTell sends 100,000 blocks, and waits until the peer knows them.
 func benchTell(b *testing.B, nodes []*testNode, feed *Feed, copied bool) {
 	known := func(n int) {
 		for end := time.Now().Add(20 * time.Second); ; time.Sleep(time.Millisecond) {
@@ -292,7 +291,7 @@ func benchTell(b *testing.B, nodes []*testNode, feed *Feed, copied bool) {
 		nodes[1].c.host.Peer("n0").Send(link.Deltas, wire.KVWant, wire.AppendWant(nil, feed.state.id, on))
 	}
 	known(0)
-	if copied { // nobody is told while it fills
+	if copied { // nothing is sent while the source fills
 		b.StopTimer()
 		want(false)
 		time.Sleep(20 * time.Millisecond)

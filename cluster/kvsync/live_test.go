@@ -13,7 +13,7 @@ import (
 	"kvca/state/kvindex"
 )
 
-// liveEngine is an engine with a life of its own: it changes while its feeds come and go.
+// liveEngine is an engine whose cache keeps changing while its feeds are opened and closed.
 type liveEngine struct {
 	fakeEngine
 	mu    sync.Mutex
@@ -39,7 +39,7 @@ func (d *liveEngine) live(steps int) {
 	}
 }
 
-// read has a node read the engine, or no longer.
+// read toggles whether a node reads the engine's events.
 func (d *liveEngine) read(t *testing.T, n *testNode) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -62,8 +62,8 @@ func (d *liveEngine) lose(n *testNode) {
 	delete(d.feeds, n)
 }
 
-// The same as with SimNode nodes, with goroutines, links and clocks: engines change
-// while their blocks are copied.
+// This is the same check as with SimNode nodes, but with real goroutines, links and clocks, so
+// engines change while their blocks are copied.
 func TestSourcesAgreeAfterRandomFaults(t *testing.T) {
 	longtest.SkipIfShort(t)
 	playSourceFaults(t, 1, 3)

@@ -13,7 +13,8 @@ import (
 
 func numberOf(i int) state.BackendNumber { return state.BackendNumber(i) }
 
-// simSchedule is one story of sources on a field: who reads what, and what engines do.
+// simSchedule is one random run on a simCluster. It decides which nodes read which engines, and
+// what the engines do.
 type simSchedule struct {
 	*simCluster
 	backends int
@@ -39,7 +40,7 @@ func newSimSchedule(t *testing.T, seed uint64) *simSchedule {
 	return s
 }
 
-// read has a node read an engine, or no longer.
+// read toggles whether a node reads an engine's events.
 func (s *simSchedule) read(n *simNode, e *fakeEngine) {
 	if f := s.feeds[e][n]; f != nil {
 		s.note("%s reads %s/%d no more", n.name, e.backend, e.rank)
@@ -68,7 +69,7 @@ func (s *simSchedule) feedsOf(e *fakeEngine) (list []*Feed) {
 	return list
 }
 
-// closeBackend takes a backend away from a node, or gives it back under another number.
+// closeBackend removes a backend from a node, or adds it back under a different number.
 func (s *simSchedule) closeBackend(n *simNode, b int) {
 	if number, ok := n.number(simcluster.BackendID(b)); ok {
 		s.note("%s loses %s", n.name, simcluster.BackendID(b))
@@ -139,7 +140,7 @@ func (s *simSchedule) step() {
 	s.pass(time.Duration(s.rng.IntN(40))*time.Millisecond, s.rng.IntN(40))
 }
 
-// inboxes bounds what may wait at a node to be applied.
+// inboxes limits the bytes that may wait in each of a node's inboxes.
 func (n *simNode) inboxes(bytes int) {
 	for _, node := range n.host.Peers() {
 		p := n.peer(node)
@@ -147,7 +148,7 @@ func (n *simNode) inboxes(bytes int) {
 	}
 }
 
-// calm repairs all and gives it time.
+// calm ends all faults, and lets the cluster settle.
 func (s *simSchedule) calm() {
 	s.lossy = false
 	for _, n := range s.nodes {
@@ -176,8 +177,8 @@ func (s *simSchedule) calm() {
 	}
 }
 
-// disagrees is empty when every node knows of each engine what it holds, if anybody
-// reads it, and else nothing.
+// disagrees returns "" if every node knows exactly the blocks of each engine that some node reads,
+// and nothing about the other engines.
 func (s *simSchedule) disagrees() string {
 	for _, e := range s.engines {
 		for _, n := range s.nodes {
@@ -189,8 +190,8 @@ func (s *simSchedule) disagrees() string {
 	return ""
 }
 
-// Whatever happens to nodes, links and lanes, when it is over every node knows of
-// each engine what it holds, if anybody reads it, and else nothing.
+// After any faults of nodes, links and lanes have ended, every node knows exactly the blocks of
+// each engine that some node reads, and nothing about the other engines.
 func TestEveryNodeKnowsWhatThePublisherKnows(t *testing.T) {
 	longtest.SkipIfShort(t)
 	longtest.SkipIfRaced(t)
@@ -216,13 +217,14 @@ func playSimSchedules(t *testing.T, first, last uint64) {
 			if why := s.disagrees(); why != "" {
 				t.Fatalf("%s; what happened: %q", why, s.happened)
 			}
-			s.pass(2*time.Second, 1000) // acknowledgements
+			s.pass(2*time.Second, 1000) // deliver the acknowledgements
 			s.checkBounds()
 		})
 	}
 }
 
-// checkBounds looks whether what is told and not told any more was let go.
+// checkBounds checks that an idle node has nothing left to send, and has leaked no stream,
+// subscriber or source.
 func (s *simSchedule) checkBounds() {
 	for _, n := range s.nodes {
 		streams := 0

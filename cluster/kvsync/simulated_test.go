@@ -25,7 +25,7 @@ func testIndex() *kvindex.Index {
 	return x
 }
 
-// fakeEngine is what one rank of a backend holds: runs of blocks, by their first hash.
+// fakeEngine is the cache of one rank of a backend: runs of blocks, by their first hash.
 type fakeEngine struct {
 	backend string
 	rank    int
@@ -34,7 +34,7 @@ type fakeEngine struct {
 
 func (e *fakeEngine) id() wire.SourceID { return wire.SourceID{Key: ring.Key(e.backend), Rank: e.rank} }
 
-// fill feeds all that the engine holds.
+// fill sends all the engine's blocks to a feed.
 func (e *fakeEngine) fill(f *Feed) {
 	for _, first := range slices.Sorted(maps.Keys(e.runs)) {
 		f.Store(e.runs[first])
@@ -54,7 +54,7 @@ func run(rng *rand.Rand, blocks int) *kvindex.Stored {
 	return s
 }
 
-// change does something at the engine, and tells all feeds of it.
+// change makes a random change to the engine's cache, and reports it to all feeds.
 func (e *fakeEngine) change(rng *rand.Rand, blocks int, feeds []*Feed) {
 	each := func(do func(f *Feed)) {
 		for _, f := range feeds {
@@ -77,7 +77,7 @@ func (e *fakeEngine) change(rng *rand.Rand, blocks int, feeds []*Feed) {
 	}
 }
 
-// knows is what a node knows of a source: nil where it has none that is live.
+// knows returns the blocks that a node has for a source, or nil if it has no live copy.
 func (c *replica) knows(id wire.SourceID) map[uint64]kvindex.Held {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -105,7 +105,7 @@ func (c *replica) knows(id wire.SourceID) map[uint64]kvindex.Held {
 	return held
 }
 
-// expected is what a source that holds just this would know.
+// expected returns the blocks that a source would have after reading this engine.
 func (e *fakeEngine) expected() map[uint64]kvindex.Held {
 	s, err := testIndex().Open(kvindex.Origin{Rank: e.rank})
 	if err != nil {
@@ -122,8 +122,8 @@ func (e *fakeEngine) expected() map[uint64]kvindex.Held {
 	return held
 }
 
-// agrees is empty where the node knows what the engine holds, or nothing where
-// nobody reads it.
+// agrees returns "" if the node knows exactly the engine's blocks. If read is false, no node reads
+// the engine, and the node must know none.
 func (e *fakeEngine) agrees(c *replica, read bool) string {
 	got := c.knows(e.id())
 	if !read {
@@ -141,7 +141,7 @@ func (e *fakeEngine) agrees(c *replica, read bool) string {
 	return e.found(c)
 }
 
-// found looks up one run of the engine's, as a request would.
+// found looks up one of the engine's runs, as a request would.
 func (e *fakeEngine) found(c *replica) string {
 	number, _ := c.number(e.backend)
 	for _, r := range e.runs {
@@ -155,18 +155,18 @@ func (e *fakeEngine) found(c *replica) string {
 	return ""
 }
 
-// simCluster is a cluster of SimNode nodes, whose frames wait in lanes that overtake each
-// other as they like.
+// simCluster is a cluster of SimNode nodes. Frames wait in lanes, which are delivered in random
+// order.
 type simCluster struct {
 	t     *testing.T
 	rng   *rand.Rand
 	now   time.Duration
 	lossy bool
-	// refuse says which kinds of frames find no room; nil: none.
+	// refuse selects the frames that fail to send, as on a full lane. If it is nil, none do.
 	refuse func(kind byte, body []byte) bool
 	nodes  []*simNode
 	lanes  map[laneID][]frameOf
-	order  []laneID // what has frames, or had
+	order  []laneID // the lanes that have had frames
 	cuts   [][2]string
 }
 
@@ -190,7 +190,7 @@ type simNode struct {
 	up      bool
 }
 
-// Send implements Environment: at times there is no room.
+// Send implements Environment. It sometimes fails, as on a full lane.
 func (n *simNode) Send(to string, lane link.Lane, kind byte, body []byte) bool {
 	f := n.f
 	if f.lossy && f.rng.IntN(5) == 0 || f.refuse != nil && f.refuse(kind, body) {
@@ -241,7 +241,7 @@ func (n *simNode) start(backends int) {
 	}
 }
 
-// link connects all who are not.
+// link connects all running nodes that are not linked yet.
 func (f *simCluster) link() {
 	for _, n := range f.nodes {
 		var others []link.Hello
@@ -264,7 +264,7 @@ func (f *simCluster) link() {
 	}
 }
 
-// cut ends a link; what is on its way is lost.
+// cut breaks a link, and drops the frames in flight.
 func (f *simCluster) cut(a, b *simNode) {
 	for _, id := range f.order {
 		if id.from == a.name && id.to == b.name || id.from == b.name && id.to == a.name {
@@ -288,7 +288,7 @@ func (f *simCluster) node(name string) *simNode {
 	return nil
 }
 
-// deliver hands over the next frame of some lane; false where there is none.
+// deliver delivers the next frame of a random lane. It returns false if there is none.
 func (f *simCluster) deliver() bool {
 	for _, i := range f.rng.Perm(len(f.order)) {
 		id := f.order[i]
@@ -303,7 +303,7 @@ func (f *simCluster) deliver() bool {
 	return false
 }
 
-// pass lets time pass: ticks, changed, and some frames.
+// pass advances the clock. At each step, the nodes tick and flush, and some frames are delivered.
 func (f *simCluster) pass(d time.Duration, frames int) {
 	for end := f.now + d; f.now < end; f.now += 5 * time.Millisecond {
 		for _, n := range f.nodes {

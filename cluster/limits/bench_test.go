@@ -10,7 +10,7 @@ import (
 	"kvca/state/quota"
 )
 
-// grantingPeer is a peer that owns every key and gives what is wanted, at once.
+// grantingPeer is a peer that owns every key, and grants every request at once.
 type grantingPeer struct {
 	n       *simNode
 	answers [][]byte
@@ -48,7 +48,7 @@ func newGenerous(tb testing.TB) (n *simNode, key string) {
 	return g.n, key
 }
 
-// A request within what this node has in hand: what nearly every one costs.
+// The request fits into the allowance that this node already has, as nearly all requests do.
 func BenchmarkAcquireInHand(b *testing.B) {
 	n, key := newGenerous(b)
 	l := quota.Limit{Requests: 1e9, Tokens: 1e12, Concurrent: 1000}
@@ -61,7 +61,7 @@ func BenchmarkAcquireInHand(b *testing.B) {
 	}
 }
 
-// The same at the node that owns the key, and at a node that is alone.
+// The request arrives at the node that owns the key, which is also the case on a standalone node.
 func BenchmarkAcquireAtTheOwner(b *testing.B) {
 	n, key := newGenerous(b)
 	n.SetMembers(nil)
@@ -76,7 +76,7 @@ func BenchmarkAcquireAtTheOwner(b *testing.B) {
 	}
 }
 
-func TestAcquireInHandAllocatesNothing(t *testing.T) {
+func TestAcquireFromTheLocalAllowanceAllocatesNothing(t *testing.T) {
 	n, key := newGenerous(t)
 	l := quota.Limit{Requests: 1e6, Tokens: 1e9, Concurrent: 1000}
 	n.Acquire(context.Background(), key, l, 100)

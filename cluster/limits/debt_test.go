@@ -34,8 +34,8 @@ func use(t *testing.T, n *testNode, key string, booked, used int64, takes time.D
 	time.Sleep(time.Millisecond)
 }
 
-// wantShut checks that all nodes refuse for about so long, and say so, and that the key is open
-// afterwards.
+// wantShut checks that all nodes reject the key for about the given time, that their retry delay
+// says so, and that the key works afterwards.
 func wantShut(t *testing.T, nodes []*testNode, key string, length time.Duration) {
 	t.Helper()
 	var retry time.Duration
@@ -75,7 +75,7 @@ func TestDebtIsPaidInFullAndRetryAfterIsTrue(t *testing.T) {
 	}
 }
 
-func TestRefundOpensTheKeyAtOnceOnOtherNodes(t *testing.T) {
+func TestRefundUnblocksTheKeyAtOnceOnOtherNodes(t *testing.T) {
 	inVirtualTime(t, 46, func(w *world) {
 		w.three()
 		_, others := w.ownerOf("key")
@@ -94,7 +94,7 @@ func TestDebtOutlastsAHangingOwner(t *testing.T) {
 		if v := acquire(others[0], "key", 30_000); v.OK || !v.Degraded {
 			t.Errorf("a node that knows of the debt says %+v", v)
 		}
-		use(t, others[1], "key", 30_000, 30_000, 0) // this node does not know
+		use(t, others[1], "key", 30_000, 30_000, 0) // this node does not know of the debt
 		owner.Host.Resume()
 		w.Eventually("the owner is asked again", 5*time.Second, func() string {
 			if v := acquire(others[1], "key", 10); v.Degraded {
@@ -134,7 +134,7 @@ func TestDebtMovesToANodeThatJoins(t *testing.T) {
 	})
 }
 
-func TestSmallRefundDoesNotOpenAnOverdrawnKey(t *testing.T) {
+func TestSmallRefundDoesNotUnblockAnOverdrawnKey(t *testing.T) {
 	inVirtualTime(t, 51, func(w *world) {
 		w.three()
 		_, others := w.ownerOf("key")
@@ -145,7 +145,7 @@ func TestSmallRefundDoesNotOpenAnOverdrawnKey(t *testing.T) {
 	})
 }
 
-// A second request arrives while the first waits for the owner. It may find a rest of tokens, or
+// A second request arrives while the first waits for the owner. It may find some tokens left, or
 // wake first.
 func TestRequestThatOverdrawsTheKeyStartsWhateverArrivesWithIt(t *testing.T) {
 	for name, c := range map[string]struct {

@@ -19,11 +19,11 @@ import (
 	"kvca/state/quota"
 )
 
-// scriptedNode is a node whose peer is played by the test, by the test's clock.
+// scriptedNode is a node whose peer and clock are controlled by the test.
 type scriptedNode struct {
 	*simNode
 	now   time.Duration
-	heard []frameOf // what the peer was told
+	heard []frameOf // the frames sent to the peer
 }
 
 func (n *scriptedNode) Send(_ string, _ link.Lane, kind byte, body []byte) bool {
@@ -45,7 +45,7 @@ func newScriptedNode(t *testing.T) *scriptedNode {
 	return n
 }
 
-// key is one that is owned here, or by the peer.
+// key returns a key that this node owns if own is true, and otherwise one that the peer owns.
 func (n *scriptedNode) key(own bool) string {
 	for i := 0; ; i++ {
 		key := fmt.Sprint("key ", i)
@@ -55,7 +55,7 @@ func (n *scriptedNode) key(own bool) string {
 	}
 }
 
-// pass lets time pass, with all that is due done.
+// pass advances the clock, with ticks and the peer's heartbeats.
 func (n *scriptedNode) pass(span time.Duration) {
 	for end := n.now + span; n.now < end; n.now += cluster.TickInterval {
 		n.Heartbeat("peer")
@@ -99,9 +99,9 @@ func TestAPeersKeysAreBoundedAndForgotten(t *testing.T) {
 	}
 }
 
-// What a peer claims to hold shuts a key no longer than it lives, and what it says that
-// it gives back is no more than there is room for.
-func TestAPeersClaimsOnLimitsGoWithIt(t *testing.T) {
+// Slots that a peer claims to hold block a key only while that peer is alive. What the peer claims
+// to return can't overfill the bucket.
+func TestPeersClaimsOnLimitsEndWhenItLeaves(t *testing.T) {
 	n := newScriptedNode(t)
 	key, l := n.key(true), quota.Limit{Requests: 10, Concurrent: 4}
 	acquire := func() quota.Verdict { return n.Acquire(context.Background(), key, l, 1) }
@@ -131,8 +131,8 @@ func TestAPeersClaimsOnLimitsGoWithIt(t *testing.T) {
 	}
 }
 
-// Garbage is counted, answers that nobody asked for are nothing.
-func TestAnythingMayBeSaidOfLimits(t *testing.T) {
+// Malformed frames are counted, and unsolicited replies are ignored.
+func TestArbitraryQuotaFramesAreHarmless(t *testing.T) {
 	n := newScriptedNode(t)
 	rng := rand.New(rand.NewPCG(9, 9))
 	own, theirs := n.key(true), n.key(false)
@@ -177,9 +177,9 @@ func TestAnythingMayBeSaidOfLimits(t *testing.T) {
 	}
 }
 
-// A peer of an older version does not know of limits: what it owns is held by shares,
-// and its silence there does not make it one that hangs.
-func TestAnOlderOwnerIsDoneWithout(t *testing.T) {
+// A peer of an older version does not support limits. For the keys that it owns, each node enforces
+// its own share of the limit. The missing replies don't mark the peer as hung.
+func TestNodeUsesItsShareIfTheOwnerIsTooOldForLimits(t *testing.T) {
 	n := newScriptedNode(t)
 	l := quota.Limit{Requests: 100}
 	admitted, began := 0, n.now
@@ -207,7 +207,7 @@ func TestAnOlderOwnerIsDoneWithout(t *testing.T) {
 	}
 }
 
-func TestIdlePersonsCauseNoReportsAndAreForgotten(t *testing.T) {
+func TestIdleUsersCauseNoReportsAndAreForgotten(t *testing.T) {
 	n := newScriptedNode(t)
 	limit := quota.Limit{Requests: 5, Tokens: 1000, Concurrent: 2}
 	for person := range uint64(1000) {

@@ -12,11 +12,11 @@ import (
 	"kvca/state/queuemsg"
 )
 
-// recordingQueue is a queue that remembers what it hears.
+// recordingQueue is a fake queue that records the messages that it receives.
 type recordingQueue struct {
 	mu    sync.Mutex
 	heard []string
-	// load is looked at with each message.
+	// load is sampled with each message.
 	load func() ledger.Load
 }
 
@@ -44,7 +44,7 @@ func (e *recordingQueue) take() string {
 	return text
 }
 
-// withQueues starts nodes with such queues.
+// withQueues starts nodes that each have a recordingQueue.
 func (w *world) withQueues(count, backends int) map[string]*recordingQueue {
 	ears := make(map[string]*recordingQueue)
 	w.Start(count, backends)
@@ -55,7 +55,7 @@ func (w *world) withQueues(count, backends int) map[string]*recordingQueue {
 	return ears
 }
 
-func TestNodesAgreeOnWhoCallsForAPool(t *testing.T) {
+func TestNodesAgreeOnAPoolsScheduler(t *testing.T) {
 	inVirtualTime(t, 51, func(w *world) {
 		w.withQueues(4, 1)
 		calls := make(map[string]int)
@@ -83,9 +83,9 @@ func TestNodesAgreeOnWhoCallsForAPool(t *testing.T) {
 	})
 }
 
-// What is said of a request that has begun or ended comes behind the loads that show
-// it, and soon; the rest at once.
-func TestTurnsComeBehindTheLoadsTheyAreAbout(t *testing.T) {
+// A message about a request that has begun or ended arrives soon, but after the load update that
+// reflects it. All other messages are sent at once.
+func TestQueueMessagesArriveAfterTheirLoadUpdates(t *testing.T) {
 	inVirtualTime(t, 52, func(w *world) {
 		w.Net.SetStreams(200*time.Microsecond, 100*time.Microsecond)
 		ears := w.withQueues(2, 1)
@@ -146,7 +146,7 @@ func TestUserSeenReachesPeersInAFrameThatEarlierNodesSkip(t *testing.T) {
 	})
 }
 
-func TestFramesAboutTurnsThatAreNone(t *testing.T) {
+func TestMalformedQueueFramesAreCounted(t *testing.T) {
 	n := newScriptedNode(t)
 	for name, body := range map[string][]byte{
 		"empty":       nil,
@@ -160,7 +160,7 @@ func TestFramesAboutTurnsThatAreNone(t *testing.T) {
 			t.Errorf("%s: it was not found malformed", name)
 		}
 	}
-	n.Deliver("peer", wire.QueueMessage, wire.AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Wait, Pool: "p"})) // nobody listens
+	n.Deliver("peer", wire.QueueMessage, wire.AppendQueueMessage(nil, &queuemsg.Message{Op: queuemsg.Wait, Pool: "p"})) // no queue is registered
 }
 
 func TestAMessageBeforeTheFirstFlushIsSentWithIt(t *testing.T) {

@@ -17,16 +17,16 @@ import (
 	"kvca/state/ring"
 )
 
-// quotaLoad is what clients of one key do at all nodes.
+// quotaLoad is the traffic of one key's clients on all nodes.
 type quotaLoad struct {
 	key     string
 	limit   quota.Limit
 	service time.Duration
 	span    time.Duration
 	tick    time.Duration
-	// rate is of arrivals at a node, a second.
+	// rate returns the arrivals per second at a node.
 	rate func(node int, passed time.Duration) float64
-	// estimate and used are of tokens.
+	// estimate and used are a request's estimated and actual tokens.
 	estimate, used int64
 
 	mu              sync.Mutex
@@ -51,7 +51,7 @@ func onNode(node int, total float64) func(int, time.Duration) float64 {
 	}
 }
 
-// begin starts clients at the living nodes, who stop after span or with their node.
+// begin starts clients on the live nodes. They stop after span, or when their node stops.
 func (l *quotaLoad) begin(w *world, done *sync.WaitGroup) {
 	l.admitted = make([]int, len(w.Nodes))
 	began := time.Now()
@@ -102,7 +102,7 @@ func (l *quotaLoad) request(c *Quotas, node int, began time.Time) {
 		}
 		c.Release(l.key)
 	}
-	if l.service == 0 { // a timer of no time has crashed Go's race detector in a bubble
+	if l.service == 0 { // a zero-duration timer in a synctest bubble has crashed Go's race detector
 		go end()
 	} else {
 		time.AfterFunc(l.service, end)
@@ -117,7 +117,7 @@ func (l *quotaLoad) use(n int, began time.Time) {
 	l.most = max(l.most, l.inUse)
 }
 
-// between is how many were admitted in that time.
+// between returns how many requests were admitted in the given period.
 func (l *quotaLoad) between(from, to time.Duration) (n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -129,7 +129,7 @@ func (l *quotaLoad) between(from, to time.Duration) (n int) {
 	return n
 }
 
-// most is how many were admitted in the fullest window of that length.
+// fullest returns the most requests that were admitted in any window of the given length.
 func (l *quotaLoad) fullest(window time.Duration) (most int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -152,7 +152,7 @@ func (w *world) eight() {
 	time.Sleep(2 * time.Second) // so that empty buckets have filled
 }
 
-// play runs loads until they end; meanwhile is called beside them.
+// play runs the loads to their end, and calls meanwhile while they run.
 func (w *world) play(meanwhile func(), loads ...*quotaLoad) {
 	var done sync.WaitGroup
 	for _, l := range loads {
@@ -165,8 +165,7 @@ func (w *world) play(meanwhile func(), loads ...*quotaLoad) {
 	done.Wait()
 }
 
-// The clients of eight nodes, however they are spread, get what is configured for
-// all of them together.
+// However the clients are spread over eight nodes, together they get the configured limit.
 func TestLimitsHoldOverEightNodes(t *testing.T) {
 	longtest.SkipIfShort(t)
 	small := &quotaLoad{key: "small", limit: quota.Limit{Requests: 2}, rate: evenRate(30), span: 22 * time.Second, tick: 100 * time.Millisecond}
@@ -184,7 +183,7 @@ func TestLimitsHoldOverEightNodes(t *testing.T) {
 		time.Sleep(time.Second)
 	})
 	for l, rate := range rates {
-		began := min(2*time.Second, l.span/2) // what was saved up is used up
+		began := min(2*time.Second, l.span/2) // skip the time in which the initial burst is used up
 		if want := rate * (l.span - began).Seconds(); !near(float64(l.between(began, l.span)), want) {
 			t.Errorf("%s: %d admitted, want about %.0f: %v", l.key, l.between(began, l.span), want, l.admitted)
 		}
@@ -199,7 +198,7 @@ func TestLimitsHoldOverEightNodes(t *testing.T) {
 	t.Logf("slots %.2f of 4; longest wait %v", mean, large.longest)
 }
 
-// ownerOf is the node that owns a key, and the others.
+// ownerOf returns the node that owns a key, and the other nodes.
 func (w *world) ownerOf(key string) (owner *testNode, others []*testNode) {
 	v := w.Living()[0].c.host.View()
 	for _, n := range w.Living() {
@@ -212,7 +211,8 @@ func (w *world) ownerOf(key string) (owner *testNode, others []*testNode) {
 	return owner, others
 }
 
-// Without its owner a key is held to the limit by shares, and then by the next owner.
+// When a key's owner dies, each node enforces its share of the limit until the next owner takes
+// over.
 func TestAKeysOwnerIsKilled(t *testing.T) {
 	longtest.SkipIfShort(t)
 	rate := &quotaLoad{key: "rate", limit: quota.Limit{Requests: 200}, rate: evenRate(500), span: 12 * time.Second, tick: 20 * time.Millisecond}
@@ -245,7 +245,7 @@ func TestAKeysOwnerIsKilled(t *testing.T) {
 	if n := rate.between(taken, end); n < 100 {
 		t.Errorf("%d admitted in the first second of the new owner", n)
 	}
-	if n := rate.fullest(time.Second); n > 2*220+30 { // one second, and what was saved up at the beginning
+	if n := rate.fullest(time.Second); n > 2*220+30 { // one second of the rate, plus the initial burst
 		t.Errorf("%d admitted in one second", n)
 	}
 	if n, want := float64(slow.between(end, slow.span)), 2*(slow.span-end).Seconds(); n > want+2 || n < want-2 {
@@ -256,7 +256,7 @@ func TestAKeysOwnerIsKilled(t *testing.T) {
 	}
 }
 
-// What a dead node held comes back with its lease.
+// The slots that a dead node held are freed when its lease expires.
 func TestAHolderOfSlotsIsKilled(t *testing.T) {
 	inVirtualTime(t, 42, func(w *world) {
 		w.Net.SetStreams(200*time.Microsecond, 0)
@@ -278,7 +278,7 @@ func TestAHolderOfSlotsIsKilled(t *testing.T) {
 		if v := acquire(alive); v.OK || v.Why != quota.Concurrency {
 			t.Fatalf("a fifth slot: %+v", v)
 		}
-		time.Sleep(10 * time.Second) // what is held and told stays held
+		time.Sleep(10 * time.Second) // slots that a live node holds and reports don't expire
 		if v := acquire(alive); v.OK {
 			t.Fatalf("a fifth slot, later: %+v", v)
 		}
@@ -305,8 +305,8 @@ func TestAHolderOfSlotsIsKilled(t *testing.T) {
 	})
 }
 
-// A node that is cut off goes by its share at first, and by itself when nobody else is
-// left for it. When all is whole again the limit is shared by all.
+// A partitioned node enforces its share of the limit at first, and the whole limit once it
+// considers itself alone. After the partition heals, all nodes share the limit again.
 func TestLimitsOverAPartition(t *testing.T) {
 	longtest.SkipIfShort(t)
 	l := &quotaLoad{key: "key", limit: quota.Limit{Requests: 100}, rate: evenRate(400), span: 26 * time.Second, tick: 40 * time.Millisecond}
@@ -344,8 +344,8 @@ func TestLimitsOverAPartition(t *testing.T) {
 	}
 }
 
-// An owner that says nothing delays requests by the budget at most, and few of them.
-func TestAHangingOwnerIsDoneWithout(t *testing.T) {
+// An unresponsive owner delays only a few requests, and none by more than the owner budget.
+func TestHungOwnerDelaysFewRequestsAndOnlyBriefly(t *testing.T) {
 	inVirtualTime(t, 44, func(w *world) {
 		w.Net.SetStreams(200*time.Microsecond, 0)
 		w.Start(3, 1)
@@ -382,8 +382,8 @@ func TestAHangingOwnerIsDoneWithout(t *testing.T) {
 	})
 }
 
-// Many requests at once are one question.
-func TestABurstIsOneQuestion(t *testing.T) {
+// A burst of requests causes only one call to the owner.
+func TestBurstCausesOneCallToTheOwner(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inVirtualTime(t, 45, func(w *world) {
 		w.Net.SetStreams(200*time.Microsecond, 0)
@@ -432,7 +432,7 @@ func TestABurstIsOneQuestion(t *testing.T) {
 func TestKeysWithinTheirLimitsAreServedWhileNodesChange(t *testing.T) {
 	limit := quota.Limit{Requests: 20, Tokens: 20_000, Concurrent: 30, Burst: 2 * time.Second}
 	var loads []*quotaLoad
-	for i := range 12 { // each has most of its limit at one node
+	for i := range 12 { // each key uses most of its limit on one node
 		loads = append(loads, &quotaLoad{
 			key: fmt.Sprint("team-", i), limit: limit, rate: onNode(0, 12), estimate: 1000, used: 1000,
 			service: 500 * time.Millisecond, span: 15 * time.Second, tick: 250 * time.Millisecond,

@@ -23,7 +23,8 @@ const (
 	fleetSlots = 8
 	queueWait  = 10 * time.Second
 	floodLasts = 5 * queueWait
-	// handover bounds the time from the end of an answer to the start of the next, over two links.
+	// handover bounds the time from the end of one response to the start of the next, over two
+	// links.
 	handover = 10 * time.Millisecond
 )
 
@@ -53,8 +54,8 @@ type sharedFleet struct {
 	rand    *rand.Rand
 	freed   []time.Time // when slots became free
 	running map[string]int
-	// By tenant: its seconds in slots, the most slots that it held, and the most that it missed in
-	// one wait.
+	// These are by tenant: its slot-seconds, the most slots that it held at once, and the most
+	// freed slots that went to others during one of its waits.
 	seconds          map[string]float64
 	most, mostMissed map[string]int
 }
@@ -108,7 +109,7 @@ func (f *sharedFleet) resetFigures() {
 	})
 }
 
-// start begins clients that ask all nodes in turn, one request after the other with a pause
+// start starts clients that send to all nodes in turn, one request after another, with a pause in
 // between.
 func (f *sharedFleet) start(clients int, w queue.Waiter, answer, pause time.Duration) {
 	for client := range clients {
@@ -121,7 +122,7 @@ func (f *sharedFleet) start(clients int, w queue.Waiter, answer, pause time.Dura
 	}
 }
 
-// request does what the proxy does, in its order.
+// request makes the same calls as the proxy, in the same order.
 func (f *sharedFleet) request(n *queueNode, w queue.Waiter, answer time.Duration) {
 	var id ledger.ID
 	var freedBefore int
@@ -181,7 +182,7 @@ func (f *sharedFleet) wantUsage(want string) {
 	}
 }
 
-func TestBetterClassWaitsForTwoSlotsAtMostUnderAFlood(t *testing.T) {
+func TestHigherPriorityWaitsForTwoSlotsAtMostUnderAFlood(t *testing.T) {
 	longtest.SkipIfShort(t)
 	onOneNodeAndThree(t, nil, func(f *sharedFleet) {
 		f.start(150, queue.Waiter{Tenant: "job", Class: 9}, time.Second, 0)

@@ -12,7 +12,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// agents lets the agent a0 in, by the token "right".
+// agents configures a node to accept the agent a0 with the token "right".
 func agents(to *recorder) func(*Config, *node) {
 	return func(c *Config, _ *node) {
 		c.Agents = to
@@ -43,12 +43,12 @@ func (h *hub) call(t *testing.T, addr string, change func(*CallConfig)) (r *reco
 	return r, ended
 }
 
-func TestAgentIsLinkedAndNoPeer(t *testing.T) {
+func TestAgentIsLinkedButIsNotAPeer(t *testing.T) {
 	bubble(t, func(t *testing.T, h *hub) {
 		var fromAgents recorder
 		n := h.start(t, "n0", agents(&fromAgents))
 		r, _ := h.call(t, "n0", nil)
-		settle(10 * time.Second) // heartbeats keep it
+		settle(10 * time.Second) // heartbeats keep the link up
 		if got := fromAgents.seen(); !strings.HasPrefix(got, "up a0 ") || strings.Contains(got, "down") {
 			t.Errorf("of agents came: %s", got)
 		}
@@ -67,7 +67,7 @@ func TestAgentIsLinkedAndNoPeer(t *testing.T) {
 	})
 }
 
-func TestAgentsThatProveNothingAreRefused(t *testing.T) {
+func TestAgentsWithoutAValidProofAreRejected(t *testing.T) {
 	wrong := func(c *CallConfig) { c.Token = []byte("wrong") }
 	unknown := func(c *CallConfig) { c.Name = "a1" }
 	newer := func(c *CallConfig) { c.MinProtocol, c.MaxProtocol = 9, 9 }
@@ -99,7 +99,7 @@ func TestAgentsThatProveNothingAreRefused(t *testing.T) {
 	}
 }
 
-// fakeNode speaks as a node that lets agents in, and does not know the token.
+// fakeNode acts as a node that accepts agents, but does not know the token.
 func fakeNode(t *testing.T, c net.Conn) {
 	p := newPuppet(t, c)
 	p.expect(kindHello)
@@ -108,7 +108,7 @@ func fakeNode(t *testing.T, c net.Conn) {
 	p.write(kindHello, string(self.append(nil)))
 	p.write(kindAccept, "")
 	proof := p.expect(kindProof)
-	p.write(kindAccept, proof) // the agent's own
+	p.write(kindAccept, proof) // echo the agent's own proof
 }
 
 func TestAgentStreamsToNoNodeThatDoesNotKnowTheToken(t *testing.T) {
@@ -127,14 +127,14 @@ func TestAgentStreamsToNoNodeThatDoesNotKnowTheToken(t *testing.T) {
 	})
 }
 
-func TestProofIsWorthNothingOnAnotherConnection(t *testing.T) {
+func TestProofCannotBeReplayedOnAnotherConnection(t *testing.T) {
 	bubble(t, func(t *testing.T, h *hub) {
 		var fromAgents recorder
 		h.start(t, "n0", agents(&fromAgents))
 		self := hello("a0", 1)
 		self.Role, self.nonce = AgentRole, newNonce()
 		proof := ""
-		for range 2 { // the second time with the proof of the first
+		for range 2 { // the second connection replays the proof of the first
 			c, err := h.dial(context.Background(), "n0")
 			if err != nil {
 				t.Fatal(err)
@@ -215,7 +215,7 @@ func TestAgentProvesItselfUnderTLS(t *testing.T) {
 	simtest.Receive(t, ended)
 }
 
-// onUp is a receiver that says when the link is up.
+// onUp is a receiver that calls up when the link comes up.
 type onUp struct {
 	*recorder
 	up func()

@@ -14,8 +14,8 @@ import (
 	"kvca/internal/socket"
 )
 
-// caller is what a handler does for calls: a request with a number, and whoever
-// waits for it.
+// caller is a handler that makes calls. It numbers each request, and wakes the waiter when the
+// reply arrives.
 type caller struct {
 	recorder
 	mu      sync.Mutex

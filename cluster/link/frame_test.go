@@ -12,7 +12,7 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-func TestFramesAreReadHoweverTheyCome(t *testing.T) {
+func TestFramesAreReadHoweverTheyAreFragmented(t *testing.T) {
 	longtest.SkipIfShort(t)
 	rapid.Check(t, func(t *rapid.T) {
 		type frame struct {
@@ -43,7 +43,7 @@ func TestFramesAreReadHoweverTheyCome(t *testing.T) {
 	})
 }
 
-// shortReader reads as much at a time as a property test says.
+// shortReader returns as many bytes per read as the property test draws.
 type shortReader struct {
 	t *rapid.T
 	r io.Reader
@@ -69,7 +69,7 @@ func TestLongFrameKeepsNoBuffer(t *testing.T) {
 	}
 }
 
-func TestBrokenOffFrameIsNoEnd(t *testing.T) {
+func TestTruncatedFrameIsAnUnexpectedEOF(t *testing.T) {
 	in := frameReader{r: bytes.NewReader(appendFrame(nil, 1, 3, []byte("ab"))), limit: MaxFrame}
 	if _, _, err := in.next(); !errors.Is(err, io.ErrUnexpectedEOF) {
 		t.Errorf("got %v", err)
@@ -115,7 +115,7 @@ func FuzzHello(f *testing.F) {
 		if same, err := decodeHello(h.append(nil)); err != nil || same.Extensions != h.Extensions {
 			t.Fatalf("the extensions of %+v come back as %+v, %v", h, same, err)
 		}
-		h.Extensions = 0 // a uvarint has several spellings
+		h.Extensions = 0 // a uvarint has several encodings
 		again := h.append(nil)
 		if !bytes.HasPrefix(data, again) {
 			t.Fatalf("%q decodes to %+v, which is %q", data, h, again)
@@ -126,7 +126,7 @@ func FuzzHello(f *testing.F) {
 func TestHighestCommonProtocolIsSpoken(t *testing.T) {
 	for _, c := range []struct {
 		a, b [2]uint8
-		want uint8 // 0: none
+		want uint8 // 0 for no common protocol
 	}{
 		{[2]uint8{1, 2}, [2]uint8{1, 2}, 2},
 		{[2]uint8{1, 2}, [2]uint8{2, 3}, 2},

@@ -16,7 +16,7 @@ func TestHelloCarriesEveryExtension(t *testing.T) {
 	}
 }
 
-func TestHelloEndsAsThatOfTheLastRelease(t *testing.T) {
+func TestHelloEndsWithTheSameBytesAsInTheLastRelease(t *testing.T) {
 	h := hello("a", 1)
 	h.CBR = 3
 	h.Extensions = Baseline

@@ -22,7 +22,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// A hub is a network of pipes: what is written waits until it is read.
+// A hub is a network of synchronous pipes: a write blocks until it is read.
 type hub struct {
 	mu        sync.Mutex
 	listeners map[string]*pipeListener
@@ -75,14 +75,14 @@ func (l *pipeListener) Accept() (net.Conn, error) {
 func (l *pipeListener) Close() error   { l.once.Do(func() { close(l.done) }); return nil }
 func (l *pipeListener) Addr() net.Addr { return &net.UnixAddr{Name: l.addr} }
 
-// A recorder is a handler that writes down what it gets.
+// A recorder is a handler that records what it receives.
 type recorder struct {
 	check func(*Hello) error
 	frame func(p *Peer, kind byte, body []byte)
 
 	mu     sync.Mutex
 	events []string
-	peers  []*Peer // up, in order
+	peers  []*Peer // the peers that came up, in order
 	frames []string
 }
 
@@ -210,7 +210,7 @@ func run(t testing.TB, l *Links) {
 	})
 }
 
-// A puppet is the other end of a link, moved by hand.
+// A puppet is the other end of a link, which the test drives frame by frame.
 type puppet struct {
 	t testing.TB
 	net.Conn
@@ -222,7 +222,7 @@ func newPuppet(t testing.TB, c net.Conn) *puppet {
 	return &puppet{t: t, Conn: c, in: frameReader{r: c, limit: MaxFrame}}
 }
 
-// dial connects with a node and goes through the handshake.
+// puppet connects to a node, and completes the handshake.
 func (h *hub) puppet(t testing.TB, addr string, self Hello) *puppet {
 	t.Helper()
 	c, err := h.dial(context.Background(), addr)
@@ -239,7 +239,7 @@ func (h *hub) puppet(t testing.TB, addr string, self Hello) *puppet {
 	return p
 }
 
-// welcome takes a node's connection through the handshake.
+// welcome accepts a node's connection, and completes the handshake.
 func welcome(t testing.TB, l net.Listener, self Hello) *puppet {
 	t.Helper()
 	c, err := l.Accept()
@@ -282,7 +282,7 @@ func (p *puppet) expect(kind byte) string {
 // discard reads until the connection ends.
 func (p *puppet) discard() { go io.Copy(io.Discard, p.Conn) }
 
-// chatter keeps the lease and reads nothing.
+// chatter keeps renewing the lease, but reads nothing.
 func (p *puppet) chatter() {
 	go func() {
 		ping := appendFrame(nil, kindPong, 0)

@@ -127,7 +127,7 @@ func TestPeerThatReadsNothingCostsOnlyItsQueue(t *testing.T) {
 	})
 }
 
-func TestFullLaneTakesAgainWhenItIsRead(t *testing.T) {
+func TestFullLaneAcceptsFramesAgainOnceItIsRead(t *testing.T) {
 	bubble(t, func(t *testing.T, h *hub) {
 		b := h.start(t, "b", func(c *Config, _ *node) { c.Bounds[Bulk] = 100 })
 		b.SetPeers([]Target{{Name: "a", Boot: 9}})
@@ -154,7 +154,7 @@ func TestUrgentFramesOvertake(t *testing.T) {
 		p.expect(kindPing)
 		synctest.Wait()
 		b.peer(t).Send(Bulk, 3, make([]byte, 8000))
-		synctest.Wait() // it is being written
+		synctest.Wait() // the frame is now being written
 		for range 20 {
 			b.peer(t).Send(Bulk, 3, make([]byte, 8000))
 			b.peer(t).Send(Deltas, 2, make([]byte, 8000))
@@ -169,7 +169,7 @@ func TestUrgentFramesOvertake(t *testing.T) {
 				break
 			}
 		}
-		if before > 4 { // the rest of the chunk at hand, and one that was taken
+		if before > 4 { // the rest of the current chunk, and one frame that was already dequeued
 			t.Errorf("%d frames of 8,000 bytes came before the urgent one", before)
 		}
 		for len(order) < 24 {
@@ -190,7 +190,7 @@ func TestRepliesToABurstGoOutTogether(t *testing.T) {
 		b.SetPeers([]Target{{Name: "a", Boot: 9}})
 		p := h.puppet(t, "b", hello("a", 9))
 		p.expect(kindPing)
-		synctest.Wait() // or the writer would still be at it
+		synctest.Wait() // let the writer finish
 		var burst []byte
 		for i := range 50 {
 			burst = appendFrame(burst, 1, 2, fmt.Appendf(nil, "%02d", i))
@@ -270,12 +270,12 @@ func TestPeersThatAreNoMembersAreClosed(t *testing.T) {
 	})
 }
 
-func TestStrangersAreKeptForAWhile(t *testing.T) {
+func TestLinksOfNonMembersAreKeptForAGracePeriod(t *testing.T) {
 	bubble(t, func(t *testing.T, h *hub) {
 		a, b := h.start(t, "a", nil), h.start(t, "b", nil)
 		a.SetPeers([]Target{{Name: "b", Addr: "b"}})
 		settle(time.Second)
-		b.SetPeers([]Target{{Name: "c", Addr: "c"}}) // still not a
+		b.SetPeers([]Target{{Name: "c", Addr: "c"}}) // a is still not listed
 		settle(3 * time.Second)
 		wantEvents(t, &b.recorder, "up a 1")
 		settle(2 * time.Second)
@@ -320,8 +320,8 @@ func TestRestartedProcessEndsTheLinkOfTheOldOne(t *testing.T) {
 	})
 }
 
-func TestOfTwoConnectionsTheLowerNamesOneStays(t *testing.T) {
-	// Node a dials b; the puppet b dials a as well, which it should leave to a.
+func TestConnectionDialledByTheLowerNameWins(t *testing.T) {
+	// Node a dials b. The puppet b dials a as well, although only a should dial.
 	t.Run("the lower name's comes second", func(t *testing.T) {
 		bubble(t, func(t *testing.T, h *hub) {
 			a := h.start(t, "a", nil)
@@ -394,7 +394,7 @@ func TestGarbageEndsTheLink(t *testing.T) {
 	}
 }
 
-func TestWhoeverIsNoPeerIsToldNothing(t *testing.T) {
+func TestInvalidHandshakeGetsNoReply(t *testing.T) {
 	bubble(t, func(t *testing.T, h *hub) {
 		h.start(t, "b", nil)
 		for _, garbage := range []string{"GET / HTTP/1.1\r\n\r\n", "\x06\x00\x00\x00\xf0kvca.", ""} {

@@ -38,7 +38,7 @@ const (
 	newSecret = "the new secret of the cluster"
 )
 
-// eventually waits for what real sockets take a while to bring about.
+// eventually polls in real time, for conditions that depend on real sockets.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(20 * time.Second); !ok(); time.Sleep(time.Millisecond) {
@@ -61,8 +61,8 @@ func TestAllFramesArriveWhoeverWrites(t *testing.T) {
 	}
 }
 
-// Several senders on all lanes and a reader that is slow at times: attempts are
-// taken in part, refused, and mixed with the writer's.
+// testAllFramesArrive uses several senders on all lanes, and a reader that is sometimes slow. So
+// the senders' direct writes are partial, fail, and interleave with the writer goroutine's.
 func testAllFramesArrive(t *testing.T, tlsOf func(string) TLS) {
 	const senders, frames = 6, 400
 	got := &numbered{next: map[byte]uint32{}}
@@ -144,7 +144,7 @@ func counted(t *testing.T, l *Links) float64 {
 	return metric(t, l.c.Registerer.(prometheus.Gatherer), "kvca_link_handshake_failures_total")
 }
 
-// switched gives whatever keys are set at the moment, as a watched file does.
+// switched returns whichever keys are currently set, as a watched file does.
 type switched struct {
 	mu sync.Mutex
 	TLS
@@ -188,8 +188,7 @@ func TestSecretIsRotatedWithoutAnInterruption(t *testing.T) {
 			if !first.Send(Urgent, 1, []byte("still there")) || first.hasEnded() {
 				t.Fatal("a change of keys ended a link")
 			}
-			// One node has changed and the other has not yet: they must still
-			// come together.
+			// One node has the new secret and the other does not yet. They must still link.
 			first.Close(nil)
 			links++
 			up(links)

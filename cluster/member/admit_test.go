@@ -15,10 +15,10 @@ func withKey(n byte) func(*Config) {
 	}
 }
 
-func TestClustersStayApartWhenAnAddressIsUsedAgain(t *testing.T) {
+func TestClustersDoNotMergeWhenAnAddressIsReused(t *testing.T) {
 	for _, c := range []struct {
 		secret    byte // 0 for none
-		isNoticed bool // the loss is known before the address is used again
+		isNoticed bool // the loss is detected before the address is reused
 	}{{0, true}, {1, true}, {1, false}} {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
 			inVirtualTime(t, func(r *rig) {

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestConfigSaysAllThatIsWrong(t *testing.T) {
+func TestConfigReportsAllErrors(t *testing.T) {
 	c := Config{Name: strings.Repeat("n", 200), Join: []string{"host:port", ":1", "ok:1"}, Advertise: "gateway:1"}
 	_, err := New(c)
 	if err == nil {
@@ -22,7 +22,7 @@ func TestConfigSaysAllThatIsWrong(t *testing.T) {
 func TestAdvertisedAddress(t *testing.T) {
 	for _, c := range []struct {
 		bind, advertise, join string
-		want                  string // empty: a fault that contains fault
+		want                  string // if empty, want an error that contains fault
 		fault                 string
 	}{
 		{bind: "127.0.0.1:1", want: "127.0.0.1:1"},

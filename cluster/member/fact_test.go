@@ -55,7 +55,7 @@ func TestMergingFactsIsIdempotentCommutativeAssociative(t *testing.T) {
 	})
 }
 
-func TestTableTellsWhetherAFactWasNews(t *testing.T) {
+func TestTableReportsWhetherAFactWasNew(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var table Table
 		for _, f := range rapid.SliceOf(anyFact()).Draw(t, "facts") {
@@ -89,7 +89,7 @@ func TestTableIsBounded(t *testing.T) {
 	}
 }
 
-func TestFactsKeepTheirForm(t *testing.T) {
+func TestFactsRoundTrip(t *testing.T) {
 	for _, f := range []Fact{
 		{Kind: Generation, Subject: "gpu-1", Version: 3, Value: 3, Origin: "a"},
 		{Kind: 200, Subject: strings.Repeat("s", maxFactString), Version: math.MaxUint64, Value: math.MaxUint64, Origin: strings.Repeat("o", maxFactString)},
@@ -121,14 +121,14 @@ func TestFactsKeepTheirForm(t *testing.T) {
 
 func TestFactOfANewerNodeIsRead(t *testing.T) {
 	b, _ := AppendFact(nil, &Fact{Kind: Drain, Subject: "s", Version: 1, Origin: "o"})
-	b[0] = 0x98 // a text, and two fields more
+	b[0] = 0x98 // an array with a text and two more fields
 	b = append(b, 0xa1, 't', 0xcd, 1, 2, 0xa1, 'z')
 	if f, err := ParseFact(b); err != nil || f.Subject != "s" || f.Text != "t" {
 		t.Fatalf("%+v, %v", f, err)
 	}
 }
 
-// hostile are packets that would cost a naive decoder much.
+// hostile are packets that would be expensive for a naive decoder.
 var hostile = [][]byte{
 	{},
 	{0xdd, 255, 255, 255, 255},

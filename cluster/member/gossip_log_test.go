@@ -5,8 +5,7 @@ import (
 	"testing"
 )
 
-// The lines are memberlist's own, of v0.7.0; suspicion and keys are also seen from
-// the outside by other tests.
+// The lines are from memberlist v0.7.0. Other tests also cover suspicion and key errors end to end.
 func TestEventsAreFoundInGossipsLog(t *testing.T) {
 	for _, c := range []struct {
 		line string

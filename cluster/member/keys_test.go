@@ -51,7 +51,7 @@ func TestKeysRotateWhileRunning(t *testing.T) {
 		step(key(1), key(2))
 		step(key(2), key(1))
 		step(key(2))
-		step() // a source that lost its keys changes nothing
+		step() // an empty key source changes nothing
 		late := r.start("d", "d", []string{"a"}, func(c *Config) { c.Keys = &fakeKeys{keys: [][]byte{key(1)}} })
 		time.Sleep(10 * time.Second)
 		if !agree(nodes) || !agree([]*node{late}) {
@@ -94,7 +94,7 @@ func TestEmptyKeySourceIsRefused(t *testing.T) {
 	}
 }
 
-func TestRingHoldsWhatTheSourceGives(t *testing.T) {
+func TestKeyringMatchesTheKeySource(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		some := rapid.SliceOfNDistinct(rapid.ByteRange(1, 6), 1, 5, rapid.ID)
 		source := &fakeKeys{}

@@ -17,7 +17,7 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// message is one of memberlist's, without a label.
+// message encodes a memberlist message without a label.
 func message(t *testing.T, kind byte, body map[string]any) []byte {
 	t.Helper()
 	b, err := msgpack.Marshal(body)
@@ -27,7 +27,7 @@ func message(t *testing.T, kind byte, body map[string]any) []byte {
 	return append([]byte{kind}, b...)
 }
 
-// inflated is a small message that unpacks to many megabytes.
+// inflated is a small message that decompresses to many megabytes.
 func inflated(t *testing.T) []byte {
 	t.Helper()
 	var b bytes.Buffer
@@ -67,12 +67,12 @@ func allocated() uint64 {
 	return s.TotalAlloc
 }
 
-// most is what a few messages of at most 30 kB may make a cluster allocate, beside what it
-// does anyway.
+// most is how much a few messages of at most 30 kB may make a cluster allocate, on top of its
+// normal allocations.
 const most = 16 << 20
 
-// What a message says of its size costs nothing until it has come.
-func TestStreamsThatClaimMuchAreClosed(t *testing.T) {
+// The size that a message claims causes no allocation until the data has arrived.
+func TestStreamsThatClaimAHugeSizeAreClosed(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, claim := range claims(t) {
 		t.Run(name, func(t *testing.T) {
@@ -102,7 +102,7 @@ func TestStreamsThatClaimMuchAreClosed(t *testing.T) {
 	}
 }
 
-func TestAnswersThatClaimMuchAreNotRead(t *testing.T) {
+func TestRepliesThatClaimAHugeSizeAreNotRead(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, claim := range claims(t) {
 		t.Run(name, func(t *testing.T) {
@@ -168,7 +168,7 @@ func TestCompressedPacketsAreNotUnpacked(t *testing.T) {
 	}
 }
 
-func TestStatesOfOurNodesAreRead(t *testing.T) {
+func TestOnlyPlausibleStateHeadersAreAccepted(t *testing.T) {
 	head := func(nodes ...byte) []byte {
 		b := append([]byte("\x83\xa4Join\xc3\xa5Nodes"), nodes...)
 		return append(b, "\xacUserStateLen\x00and what follows"...)
@@ -197,7 +197,8 @@ func TestStatesOfOurNodesAreRead(t *testing.T) {
 	}
 }
 
-// FuzzBeginning looks for what makes the gate's look at strangers' bytes fail.
+// FuzzBeginning fuzzes the check that the transport applies to the first bytes from unknown
+// senders.
 func FuzzBeginning(f *testing.F) {
 	f.Add([]byte("\x06\x83\xa4Join\xc3\xa5Nodes\x03\xacUserStateLen\x00"))
 	f.Add(compound([]byte{0, 1}, []byte{compressMsg, 2}))

@@ -39,10 +39,10 @@ func TestLoneNodeIsLiveAtOnce(t *testing.T) {
 	})
 }
 
-// memberlist draws the order of its probes itself. Half of the crashes are known in 2.5 s and nine
-// of ten in 3.4 s, but now and then no probe hits the dead node for seconds. So the test judges the
-// median.
-func TestCrashIsKnownSoon(t *testing.T) {
+// memberlist chooses the order of its probes at random. Half of the crashes are detected within 2.5
+// s and nine of ten within 3.4 s, but occasionally no probe reaches the dead node for seconds. So
+// the test checks the median.
+func TestCrashIsDetectedSoon(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, size := range []int{2, 3, 5, 8} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
@@ -66,7 +66,7 @@ func TestCrashIsKnownSoon(t *testing.T) {
 	}
 }
 
-func TestDoubtShowsBeforeDeath(t *testing.T) {
+func TestPausedNodeBecomesSuspectAndRecovers(t *testing.T) {
 	inVirtualTime(t, func(r *rig) {
 		nodes := r.form(3)
 		nodes[2].host.Pause()
@@ -142,7 +142,7 @@ func TestSameNameReturns(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, c := range []struct {
 		name   string
-		host   string // where it returns
+		host   string // the host on which it returns
 		leaves bool
 		away   time.Duration
 		within time.Duration
@@ -292,7 +292,8 @@ func TestStoppedClusterIsQuiet(t *testing.T) {
 	})
 }
 
-// largestUpdate has so many loads, runs and hashes in each run, all of the longest encoding.
+// largestUpdate returns an update with the given numbers of loads, runs and hashes per run. All
+// values have the longest encoding.
 func largestUpdate(loads, runs, hashes int) Update {
 	const most = math.MaxUint64
 	u := Update{From: strings.Repeat("n", maxName), Boot: most, CBR: 255, Sequence: most}

@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestMetaKeepsItsForm(t *testing.T) {
+func TestMetaRoundTrips(t *testing.T) {
 	text := rapid.StringN(0, 20, 80)
 	rapid.Check(t, func(t *rapid.T) {
 		m := Meta{
@@ -58,7 +58,7 @@ func FuzzDecodeMeta(f *testing.F) {
 		again, err := m.encode()
 		if err != nil {
 			if len(b) > memberlist.MetaMaxSize {
-				return // memberlist brings none so long
+				return // memberlist never delivers metadata this long
 			}
 			t.Fatalf("%+v was read and can't be written: %v", m, err)
 		}

@@ -76,7 +76,7 @@ func TestJoinErrorNamesBothValues(t *testing.T) {
 	}
 }
 
-func TestMixedBlockSizesAreBorneWhereBothAllow(t *testing.T) {
+func TestMixedBlockSizesAreAcceptedIfBothNodesAllowThem(t *testing.T) {
 	mixed := func(c *Config) { c.Mixed = true }
 	larger := func(c *Config) { c.Meta.BlockSize = 1024 }
 	inVirtualTime(t, func(r *rig) {
@@ -114,7 +114,7 @@ func TestAdmissionIsSymmetric(t *testing.T) {
 	}
 }
 
-func TestMostMembersAreBounded(t *testing.T) {
+func TestNumberOfKnownMembersIsBounded(t *testing.T) {
 	inVirtualTime(t, func(r *rig) {
 		n := r.start("a", "a", nil)
 		meta := goodMeta()
@@ -135,7 +135,8 @@ func TestMostMembersAreBounded(t *testing.T) {
 	})
 }
 
-// junk are things that come to an open port, and some that nearly make sense.
+// junk returns the kind of noise that arrives at an open port, and some messages that are almost
+// valid.
 func junk(label string) [][]byte {
 	labelled := func(b ...byte) []byte {
 		return append(append([]byte{244, byte(len(label))}, label...), b...)
@@ -195,7 +196,7 @@ func TestJunkAtTheGossipPortIsHarmless(t *testing.T) {
 	})
 }
 
-func TestStreamsThatSayNothingAreBoundedAndClosed(t *testing.T) {
+func TestSilentStreamsAreBoundedAndClosed(t *testing.T) {
 	inVirtualTime(t, func(r *rig) {
 		nodes := r.form(2)
 		var open []net.Conn

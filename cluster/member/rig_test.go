@@ -22,7 +22,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const port = 7946
 
-// rig is a cluster in one bubble.
+// rig is a cluster in one synctest bubble.
 type rig struct {
 	t   *testing.T
 	net *simtest.Network
@@ -39,7 +39,7 @@ type node struct {
 	done chan struct{}
 
 	mu    sync.Mutex
-	live  []Member // as OnChange gave it last
+	live  []Member // from the last call of OnChange
 	facts []Fact
 }
 
@@ -58,7 +58,7 @@ func inVirtualTime(t *testing.T, f func(r *rig)) {
 			for _, n := range r.all {
 				<-n.done
 			}
-			time.Sleep(5 * time.Second) // memberlist's last probes end; a bubble that is over has no time
+			time.Sleep(5 * time.Second) // let memberlist's last probes end; time stops when the bubble's test returns
 		}()
 		f(r)
 	})
@@ -102,7 +102,7 @@ func (r *rig) start(host, name string, join []string, change ...func(*Config)) *
 	return n
 }
 
-// form starts n nodes, each joining the first, and waits until they are one.
+// form starts n nodes, each joining the first, and waits until they have formed a cluster.
 func (r *rig) form(n int, change ...func(*Config)) []*node {
 	r.t.Helper()
 	var nodes []*node
@@ -114,7 +114,7 @@ func (r *rig) form(n int, change ...func(*Config)) []*node {
 	return nodes
 }
 
-// crash ends a node without a farewell.
+// crash stops a node without a leave message.
 func (n *node) crash() {
 	n.host.Kill()
 	n.stop()
@@ -132,7 +132,7 @@ func (n *node) onFact(f Fact) {
 	n.facts = append(n.facts, f)
 }
 
-// names are the live members' names, as OnChange said.
+// names returns the live members' names, as OnChange last reported them.
 func (n *node) names() []string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -149,7 +149,7 @@ func (n *node) told() []Fact {
 	return slices.Clone(n.facts)
 }
 
-// of gives what n knows of a name.
+// of returns n's record of the named member.
 func (n *node) of(name string) Member {
 	for _, m := range n.Members.Members() {
 		if m.Name == name {
@@ -159,7 +159,7 @@ func (n *node) of(name string) Member {
 	return Member{State: 99}
 }
 
-// agree tells whether all see exactly each other.
+// agree reports whether every node sees exactly these nodes as members.
 func agree(nodes []*node) bool {
 	var want []string
 	for _, n := range nodes {
@@ -174,7 +174,7 @@ func agree(nodes []*node) bool {
 	return true
 }
 
-// within fails unless ok comes true in d of virtual time; it says how long it took.
+// within fails unless ok becomes true within d of virtual time. It returns how long that took.
 func (r *rig) within(d time.Duration, what string, ok func() bool) time.Duration {
 	r.t.Helper()
 	start := time.Now()
@@ -216,7 +216,7 @@ func (n *node) counter(name, label string) float64 {
 	panic("no series " + name + " " + label)
 }
 
-// logs keeps what a node logged.
+// logs records a node's log.
 type logs struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
@@ -228,7 +228,7 @@ func (l *logs) Write(b []byte) (int, error) {
 	return l.buf.Write(b)
 }
 
-// lines are those that contain every mark.
+// lines returns the lines that contain all the marks.
 func (l *logs) lines(marks ...string) (found []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -240,7 +240,7 @@ func (l *logs) lines(marks ...string) (found []string) {
 	return found
 }
 
-// tail is how the log ends.
+// tail returns the end of the log.
 func (l *logs) tail() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()

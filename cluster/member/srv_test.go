@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// services is a resolver that knows SRV records, beside the hosts of another one.
+// services is a resolver that adds SRV records to another resolver's hosts.
 type services struct {
 	Resolver
 	mu      sync.Mutex
@@ -59,7 +59,7 @@ func TestSRVJoinAddresses(t *testing.T) {
 			t.Errorf("%s: %v, %v", address, got, err)
 		}
 	}
-	// A resolver that knows addresses only says so.
+	// A resolver without SRV support gives an error that says so.
 	j := joiner{m: &Members{config: Config{Resolver: onlyAddresses{}}}}
 	if _, err := j.lookupSRV(t.Context(), "x"); err == nil || !strings.Contains(err.Error(), "SRV") {
 		t.Errorf("%v", err)

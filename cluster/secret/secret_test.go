@@ -52,13 +52,14 @@ func open(t *testing.T, content string) *Source {
 	return s
 }
 
-// configs is what both kinds of keys give.
+// configs is the interface that both secrets and certificates implement.
 type configs interface {
 	Server() *tls.Config
 	Client() *tls.Config
 }
 
-// sockets are two ends that, unlike a pipe's, may both write at once.
+// sockets returns a connected pair of sockets. Unlike a pipe's ends, both may write at the same
+// time.
 func sockets(t *testing.T) (a, b net.Conn) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -75,7 +76,7 @@ func sockets(t *testing.T) (a, b net.Conn) {
 	return a, b
 }
 
-// connect says what each end of a connection makes of the other.
+// connect performs a TLS handshake, and returns the error at each end.
 func connect(t *testing.T, client, server configs) (atClient, atServer error) {
 	t.Helper()
 	a, b := sockets(t)
@@ -172,7 +173,7 @@ func TestFileIsReadAsDocumented(t *testing.T) {
 	}
 }
 
-// Keys are for ever: nodes of two versions must derive the same.
+// The derivation must never change, because nodes of different versions must derive the same keys.
 func TestDerivedKeysAreStable(t *testing.T) {
 	s := open(t, "0123456789abcdef")
 	primary, all := s.GossipKeys()
@@ -192,7 +193,7 @@ func TestDerivedKeysAreStable(t *testing.T) {
 	}
 }
 
-func TestChangedFileComesIntoForce(t *testing.T) {
+func TestChangedFileTakesEffect(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "secret")
 		write(t, path, older)
@@ -220,7 +221,7 @@ func TestChangedFileComesIntoForce(t *testing.T) {
 				t.Fatal("a bad file changed the keys")
 			}
 		}
-		if n := strings.Count(log.String(), "ERROR"); n != 2 { // no good; not readable, twice in a row
+		if n := strings.Count(log.String(), "ERROR"); n != 2 { // one for the invalid file, and one for being unreadable twice in a row
 			t.Errorf("%d complaints:\n%s", n, log.String())
 		}
 		if !bytes.Equal(after(older+"\n"+newer), before) || changes() != 1 {
@@ -235,7 +236,7 @@ func TestChangedFileComesIntoForce(t *testing.T) {
 	})
 }
 
-func TestHalfWrittenFileIsNotTaken(t *testing.T) {
+func TestHalfWrittenFileIsIgnored(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "secret")
 		write(t, path, older)
@@ -262,7 +263,7 @@ func TestHalfWrittenFileIsNotTaken(t *testing.T) {
 func TestFileThatOthersCanReadIsWarnedOf(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "secret")
 	write(t, path, older)
-	for mode, warned := range map[os.FileMode]bool{0o640: false, 0o644: true} { // a service reads root's files by its group
+	for mode, warned := range map[os.FileMode]bool{0o640: false, 0o644: true} { // a service reads root's files through its group
 		os.Chmod(path, mode)
 		var log bytes.Buffer
 		if _, err := Open(filewatch.New(MaxFileBytes, path), slog.New(slog.NewTextHandler(&log, nil))); err != nil || strings.Contains(log.String(), "WARN") != warned {
@@ -271,7 +272,7 @@ func TestFileThatOthersCanReadIsWarnedOf(t *testing.T) {
 	}
 }
 
-// An authority makes certificates for tests.
+// authority is a CA that issues certificates for tests.
 type authority struct {
 	t    *testing.T
 	dir  string
@@ -350,7 +351,7 @@ func TestCertificatesOfOneAuthorityConnect(t *testing.T) {
 
 func openSecret(t *testing.T) *Source { return open(t, older) }
 
-func TestCertificateThatPeersWouldRefuseIsAFault(t *testing.T) {
+func TestCertificateThatPeersWouldRejectIsAnError(t *testing.T) {
 	a := newAuthority(t)
 	a.issue(x509.ExtKeyUsageServerAuth)
 	if _, err := a.open(); err == nil || !strings.Contains(err.Error(), "client") {
@@ -358,7 +359,7 @@ func TestCertificateThatPeersWouldRefuseIsAFault(t *testing.T) {
 	}
 }
 
-func TestChangedCertificatesComeIntoForce(t *testing.T) {
+func TestChangedCertificatesTakeEffect(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
 		a.issue(both...)

@@ -14,8 +14,8 @@ import (
 	"kvca/state/session"
 )
 
-// placesNode is one of two linked nodes, and its own environment. Their clocks and backend numbers
-// differ.
+// placesNode is one of two linked nodes, and also acts as its own environment. The nodes' clocks
+// and backend numbers differ.
 type placesNode struct {
 	*Places
 	ranks  *Ranks
@@ -23,7 +23,7 @@ type placesNode struct {
 	peer   *placesNode
 	number state.BackendNumber
 	now    time.Duration
-	loses  bool // its frames of places
+	loses  bool // drop its frames about places
 	queue  []placesFrame
 	// delivered is called after each frame that the peer has got, unless it is nil.
 	delivered func()
@@ -71,7 +71,8 @@ func (*placesNode) Wait(<-chan struct{}, time.Duration) bool { return false }
 func (*placesNode) RTT(string) time.Duration                 { return time.Millisecond }
 func (*placesNode) CloseLink(string)                         {}
 
-// run lets time pass, and delivers this node's places to its peer.
+// run advances the clock, and delivers this node's places (its sessions' cache reservations) to its
+// peer.
 func (n *placesNode) run(d time.Duration) {
 	for range d / cluster.TickInterval {
 		n.now += cluster.TickInterval
@@ -102,7 +103,7 @@ func (n *placesNode) counts() [2]int {
 	return [2]int{s.Residents.Sessions, s.Waiters.Sessions}
 }
 
-func TestPeerGetsAPlaceInItsOwnTimeAndSlots(t *testing.T) {
+func TestPeerTranslatesAPlaceToItsOwnClockAndBackendNumbers(t *testing.T) {
 	a, b := newPlacesNodes(t)
 	b.run(cluster.TickInterval)
 	want := b.place(1, session.Paused)
@@ -114,7 +115,7 @@ func TestPeerGetsAPlaceInItsOwnTimeAndSlots(t *testing.T) {
 	}
 }
 
-func TestAllTakePlacesUnlessALinkedPeerNamesPromptsDifferently(t *testing.T) {
+func TestAllTakePlacesIsFalseIfALinkedPeerHasAnotherCBR(t *testing.T) {
 	a, b := newPlacesNodes(t)
 	if !a.AllTakePlaces() {
 		t.Error("a peer of this version takes no places")
@@ -131,7 +132,7 @@ func TestAllTakePlacesUnlessALinkedPeerNamesPromptsDifferently(t *testing.T) {
 	}
 }
 
-func TestOpenPlacesKeepTheirRoomWhileTheirListArrives(t *testing.T) {
+func TestOpenPlacesStayReservedWhileTheirListArrives(t *testing.T) {
 	for _, open := range []int{2 * placesPerFrame, 2*placesPerFrame + 5} {
 		a, b := newPlacesNodes(t)
 		for id := range uint64(open + 1) {
@@ -153,7 +154,7 @@ func TestOpenPlacesKeepTheirRoomWhileTheirListArrives(t *testing.T) {
 	}
 }
 
-func TestOpenPlacesOfAPeerGoWithItsLinkAndComeBack(t *testing.T) {
+func TestPeersOpenPlacesAreDroppedWithItsLinkAndRestored(t *testing.T) {
 	a, b := newPlacesNodes(t)
 	for id := range uint64(3 * placesPerFrame) {
 		a.Record(a.place(id, session.Stage(id%3)))

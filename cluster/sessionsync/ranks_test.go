@@ -33,7 +33,7 @@ func TestPeerGetsTheRanksOfPrefixes(t *testing.T) {
 	wantRankEntries(t, b, entries)
 }
 
-func TestRanksGoWithASnapshot(t *testing.T) {
+func TestSnapshotIncludesTheRanks(t *testing.T) {
 	a, b := newPlacesNodes(t)
 	entries := rankEntries(3 * rankFramesPerTick * rankEntriesPerFrame)
 	a.ranks.Ranks.Record(entries)
@@ -49,7 +49,7 @@ func TestRanksGoWithASnapshot(t *testing.T) {
 	wantRankEntries(t, b, more)
 }
 
-func TestCutFrameOfRanksIsDropped(t *testing.T) {
+func TestTruncatedFrameOfRanksIsDropped(t *testing.T) {
 	_, b := newPlacesNodes(t)
 	frame := b.ranks.sender.Frames(rankEntries(3))[0]
 	b.core.Deliver("a", wire.Ranks, frame[:len(frame)-1])

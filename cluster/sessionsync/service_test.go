@@ -130,7 +130,7 @@ func (n *testNode) wantMalformed(want float64) {
 	}
 }
 
-// onWire is testNode.turn as it is sent after some idle time.
+// onWire returns testNode.turn as it is sent after the given idle time.
 func onWire(key uint64, idle time.Duration) wire.Session {
 	return wire.Session{Key: key, Backend: ring.Key(backendID), Bytes: 1000, Idle: idle}
 }

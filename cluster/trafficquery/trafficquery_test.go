@@ -15,7 +15,7 @@ type testNode struct {
 	service *Service
 }
 
-const slowQuery = 9 // n2 answers it too late
+const slowQuery = 9 // n2 replies to this query too late
 
 func (n *testNode) NewServices() []cluster.Service {
 	traffic := func(q wire.Query) []byte {

@@ -14,7 +14,7 @@ func drawSource(t *rapid.T) SourceID {
 	return SourceID{Key: rapid.Uint64().Draw(t, "key"), Rank: rapid.IntRange(0, MaxRank).Draw(t, "rank")}
 }
 
-func TestOffersComeAsTheyWent(t *testing.T) {
+func TestOffersRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		want := SourceOffer{
 			ID: drawSource(t), Live: rapid.Bool().Draw(t, "live"), Gone: rapid.Bool().Draw(t, "gone"),
@@ -28,7 +28,7 @@ func TestOffersComeAsTheyWent(t *testing.T) {
 	})
 }
 
-func TestWhatIsTooLongToSayIsCut(t *testing.T) {
+func TestOverlongTextIsTruncated(t *testing.T) {
 	o := SourceOffer{Problem: strings.Repeat("x", 2*MaxWord)}
 	r := NewReader(AppendSourceOffer(nil, &o))
 	if got := r.SourceOffer(); got.Problem != o.Problem[:MaxWord] || r.Bad() {
@@ -36,7 +36,7 @@ func TestWhatIsTooLongToSayIsCut(t *testing.T) {
 	}
 }
 
-func TestWantsAndAcksComeAsTheyWent(t *testing.T) {
+func TestWantsAndAcksRoundTrip(t *testing.T) {
 	id := SourceID{Key: 7, Rank: 3}
 	for _, want := range []bool{true, false} {
 		r := NewReader(AppendWant(nil, id, want))
@@ -59,7 +59,7 @@ func drawPart(t *rapid.T) Part {
 	}
 }
 
-func TestPartsComeAsTheyWent(t *testing.T) {
+func TestPartsRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		part := drawPart(t)
 		b := AppendPart(nil, &part)
@@ -107,7 +107,7 @@ func drawEvent(t *rapid.T) Event {
 	return e
 }
 
-func TestEventsComeAsTheyWent(t *testing.T) {
+func TestEventsRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		want := rapid.SliceOfN(rapid.Custom(drawEvent), 1, 4).Draw(t, "events")
 		var b []byte
@@ -128,7 +128,7 @@ func TestEventsComeAsTheyWent(t *testing.T) {
 	})
 }
 
-// sameEvent takes no slice for an empty one, but for Extras.
+// sameEvent compares two events. It treats nil and empty slices as equal, except for Extras.
 func sameEvent(a, b *Event) bool {
 	s, o := &a.Stored, &b.Stored
 	lists := slices.Equal(s.Hashes, o.Hashes) && slices.Equal(s.Tokens, o.Tokens) && slices.Equal(s.Extras, o.Extras) && (s.Extras == nil) == (o.Extras == nil)
@@ -136,7 +136,7 @@ func sameEvent(a, b *Event) bool {
 		s.BlockSize == o.BlockSize && s.Tier == o.Tier && s.LoRA == o.LoRA && s.Salt == o.Salt
 }
 
-func TestPartsThatAreCutOffAreMalformed(t *testing.T) {
+func TestTruncatedPartsAreMalformed(t *testing.T) {
 	part := Part{ID: SourceID{Key: 1, Rank: 300}, Epoch: 2, Seq: 3, BlockSize: 16}
 	whole := AppendPart(nil, &part)
 	e := Event{Stored: kvindex.Stored{Hashes: []uint64{1, 2}, HasParent: true, Tokens: []uint32{1, 2}, Extras: []uint64{0, 5}}}
@@ -151,7 +151,7 @@ func TestPartsThatAreCutOffAreMalformed(t *testing.T) {
 	}
 }
 
-func TestWildNumbersAreMalformed(t *testing.T) {
+func TestOutOfRangeNumbersAreMalformed(t *testing.T) {
 	big := AppendSourceID(nil, SourceID{Key: 1, Rank: MaxRank + 1})
 	tier := AppendEvent(nil, &Event{Removed: true, Stored: kvindex.Stored{Tier: kvindex.Tiers}})
 	extras := AppendEvent(nil, &Event{Stored: kvindex.Stored{Hashes: []uint64{1}, Extras: []uint64{}}})
@@ -168,7 +168,7 @@ func TestWildNumbersAreMalformed(t *testing.T) {
 	}
 }
 
-// readIndex takes any body for any kind of frame about the precise index.
+// readIndex parses an arbitrary body as the given kind of KV index frame.
 func readIndex(kind byte, body []byte) (allocated int) {
 	r := NewReader(body)
 	switch kind {

@@ -14,7 +14,7 @@ import (
 	"kvca/state/quota"
 )
 
-func TestTurnsComeAsTheyWent(t *testing.T) {
+func TestQueueMessagesRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		want := queuemsg.Message{
 			Op: queuemsg.Op(rapid.IntRange(1, int(queuemsg.QueueEmpty)).Draw(t, "op")), Pool: rapid.StringN(0, -1, queuemsg.MaxName).Draw(t, "pool"),
@@ -58,7 +58,7 @@ func TestSlotUsageIsReadWholeOrNotAtAll(t *testing.T) {
 	}
 }
 
-func TestNeedThatIsCutOffIsMalformed(t *testing.T) {
+func TestTruncatedNeedIsMalformed(t *testing.T) {
 	want := queuemsg.Message{Op: queuemsg.Wait, Leased: true, Urgent: true}
 	head := len(AppendQueueMessage(nil, &want))
 	want.Need = queuemsg.Need{Units: 700, Prompt: 40_000, Answer: 1200, Prefill: 900, Priority: 3}
@@ -187,7 +187,7 @@ func drawSpan(t *rapid.T) time.Duration {
 	return time.Duration(rapid.Int64Range(0, int64(time.Hour/time.Microsecond)).Draw(t, "span")) * time.Microsecond
 }
 
-func TestQuestionsAboutLimitsComeAsTheyWent(t *testing.T) {
+func TestQuotaRequestsRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		key := rapid.StringN(1, 20, MaxQuotaKey).Draw(t, "key")
 		ask := quota.Ask{Seq: rapid.Uint64().Draw(t, "seq"), Limit: drawLimit(t), Held: rapid.IntRange(0, quota.MaxSlots).Draw(t, "held"), Need: drawQuota(t), Want: drawQuota(t)}
@@ -209,7 +209,7 @@ func TestQuestionsAboutLimitsComeAsTheyWent(t *testing.T) {
 	})
 }
 
-func TestReportsOnLimitsComeAsTheyWent(t *testing.T) {
+func TestQuotaReportsRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		sum, last := rapid.Uint64().Draw(t, "sum"), rapid.Bool().Draw(t, "last")
 		want := quota.Report{Seq: rapid.Uint64().Draw(t, "seq"), Applied: rapid.Bool().Draw(t, "applied"), Held: rapid.IntRange(0, quota.MaxSlots).Draw(t, "held"), Back: drawQuota(t)}
@@ -232,7 +232,7 @@ func TestReportsOnLimitsComeAsTheyWent(t *testing.T) {
 	})
 }
 
-func TestFramesAboutLimitsThatAreCutOffAreMalformed(t *testing.T) {
+func TestTruncatedQuotaFramesAreMalformed(t *testing.T) {
 	answer := QuotaAnswer{Grant: quota.Grant{Seq: 1 << 20, Given: quota.Amount{Requests: 1 << 30, Tokens: -5}}}
 	for name, f := range map[string]struct {
 		whole []byte

@@ -19,7 +19,7 @@ func drawID(t *rapid.T) ledger.ID {
 	return ledger.ID{rapid.Uint64().Draw(t, "id"), rapid.Uint64().Draw(t, "id")}
 }
 
-func TestReservationsComeAsTheyWent(t *testing.T) {
+func TestReservationsRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		ask := Ask{ID: drawID(t), Bound: rapid.Float64().Draw(t, "bound"), ActiveBytes: 512, LoadScale: 1, ByRequests: rapid.Bool().Draw(t, "by requests"), Tie: rapid.Uint64().Draw(t, "tie")}
 		offers := make([]Offer, rapid.IntRange(0, 9).Draw(t, "offers"))
@@ -44,7 +44,7 @@ func TestReservationsComeAsTheyWent(t *testing.T) {
 	})
 }
 
-func TestHeldSetsAndChangesComeAsTheyWent(t *testing.T) {
+func TestHeldSetsAndChangesRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := Hold{ID: drawID(t), Key: rapid.Uint64().Draw(t, "key"), Novel: amount(t, "novel"), Prefilled: rapid.Bool().Draw(t, "prefilled")}
 		ids := []ledger.ID{drawID(t), drawID(t)}
@@ -66,7 +66,7 @@ func TestHeldSetsAndChangesComeAsTheyWent(t *testing.T) {
 	})
 }
 
-func TestRunsComeAsTheyWent(t *testing.T) {
+func TestRunsRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		want := Run{
 			Key: rapid.Uint64().Draw(t, "key"), Generation: rapid.Uint64().Draw(t, "generation"), Dropped: rapid.Bool().Draw(t, "dropped"),
@@ -83,7 +83,7 @@ func TestRunsComeAsTheyWent(t *testing.T) {
 	})
 }
 
-func TestRepairComesAsItWent(t *testing.T) {
+func TestRepairFramesRoundTrip(t *testing.T) {
 	var want, got blockmap.Digest
 	for i := range want {
 		want[i] = uint64(i) * 0x9e3779b97f4a7c15
@@ -106,7 +106,7 @@ func TestRepairComesAsItWent(t *testing.T) {
 	}
 }
 
-func TestWhatIsCutOffIsMalformed(t *testing.T) {
+func TestTruncatedFramesAreMalformed(t *testing.T) {
 	h := Hold{Novel: 1 << 40}
 	whole := AppendHold(AppendHeldSet(nil, 0, 1), &h)
 	for n := range whole {
@@ -119,7 +119,7 @@ func TestWhatIsCutOffIsMalformed(t *testing.T) {
 	}
 }
 
-// read takes any body for any kind, as a node does with what a peer sends.
+// read parses an arbitrary body as the given kind of frame, as a node does with a peer's frames.
 func read(kind byte, body []byte) {
 	r := NewReader(body)
 	switch kind {

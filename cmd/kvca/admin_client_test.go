@@ -30,7 +30,7 @@ func TestAddressesOfTheAdminAPI(t *testing.T) {
 	}
 }
 
-func TestNodeThatDoesNotRunIsNamedWithTheFlag(t *testing.T) {
+func TestErrorForAnUnreachableNodeMentionsTheFlag(t *testing.T) {
 	_, errs, code := kvca(t, "", "status", "--admin", "127.0.0.1:1")
 	if code != 1 || !strings.Contains(errs, "nothing is listening at 127.0.0.1:1") || !strings.Contains(errs, "--admin HOST:PORT") {
 		t.Errorf("code %d, errors %q", code, errs)

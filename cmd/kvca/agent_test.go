@@ -188,7 +188,7 @@ func waitFor(t *testing.T, what string, done func() bool) {
 }
 
 // A node whose cluster ports are open only for agents accepts an agent's data, but no peer.
-func TestNodeForAgentsTakesNoPeers(t *testing.T) {
+func TestAgentOnlyNodeRejectsPeers(t *testing.T) {
 	longtest.SkipIfShort(t)
 	engine := runMember(t, "engines", nil, map[string][]string{"simulate": {"1"}, "simulate-events": {"true"}, "gossip": {config.Off}, "link": nil}).SimulatedBackends()[0]
 	s, err := config.Load(config.Sources{Flags: map[string][]string{

@@ -55,7 +55,7 @@ func (r *running) predicts(t *testing.T, body string) (tokens int) {
 	return tokens
 }
 
-func TestNodesRouteByWhatEnginesSay(t *testing.T) {
+func TestNodesRouteByKVEvents(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, all := range map[string]bool{"each node reads": true, "one node reads for all": false} {
 		t.Run(name, func(t *testing.T) {

@@ -209,7 +209,7 @@ func TestRecordingOnAFullDiskReportsNoSuccess(t *testing.T) {
 	}
 }
 
-func TestFleetHasTheTiersSizeAndThePoolOfItsFirstLayout(t *testing.T) {
+func TestRecordedFleetHasTheOffloadSizeAndTheFirstLayoutsPool(t *testing.T) {
 	engineWith := func(layout fleet.Layout) backend.Status {
 		tiers := fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheTiers}
 		return backend.Status{Health: "healthy", Models: []string{"m"}, CPUTierSize: 2, Capacity: fleet.Capacity{Kind: tiers, GPUTokens: 90_000, Layout: layout}}

@@ -39,7 +39,7 @@ took         9.0 s, main delay: queue
 	}
 }
 
-func TestRequestListShowsForHowLongTurnsWereHeld(t *testing.T) {
+func TestRequestListShowsHowLongTurnsWereQueued(t *testing.T) {
 	var out strings.Builder
 	list := &requestlog.List{Requests: []requestlog.Request{{RequestID: "a", Duration: 45_000, Held: 40_000, MainDelay: "queue"}}}
 	if err := writeRequestList(&out, list, 80); err != nil || !strings.Contains(out.String(), "HELD\n") || !strings.Contains(out.String(), " 40.0 s\n") {

@@ -40,7 +40,7 @@ func BenchmarkWalk(b *testing.B) {
 	}
 }
 
-// BenchmarkWalkScattered walks chains whose blocks lie as far apart as can be.
+// BenchmarkWalkScattered walks chains whose blocks are as far apart in memory as possible.
 func BenchmarkWalkScattered(b *testing.B) {
 	m, err := New(Config{MaxBytes: 96 << 20, TTL: time.Hour})
 	if err != nil {
@@ -76,8 +76,8 @@ func BenchmarkWalkUnknown(b *testing.B) {
 	}
 }
 
-// BenchmarkWalkHot walks a system prompt of 64 blocks that every backend holds,
-// with a conversation behind it.
+// BenchmarkWalkHot walks a system prompt of 64 blocks that every backend holds, followed by a
+// conversation.
 func BenchmarkWalkHot(b *testing.B) {
 	for _, backends := range []int{1000, 4000} {
 		for _, requests := range []int{0, 1} {
@@ -104,7 +104,7 @@ func hot(b *testing.B, backends, requests int) (*Map, []uint64) {
 		chain = append(append([]uint64{}, prompt...), random(r, 8)...)
 		learn(m, s, chain, time.Second)
 		for range requests {
-			m.Expect(s, prompt[:32]) // as much as fits the bound at 4,000
+			m.Expect(s, prompt[:32]) // as much as fits the limit with 4,000 backends
 		}
 	}
 	return m, chain

@@ -19,7 +19,7 @@ func heapAlloc() int64 {
 	return int64(s.HeapAlloc)
 }
 
-// One location a block is the dearest case, since further ones need no block.
+// One location per block is the most expensive case, because further locations need no block entry.
 func TestLocationTakesAtMost48BytesAllIncluded(t *testing.T) {
 	longtest.SkipIfShort(t)
 	longtest.SkipIfRaced(t)
@@ -60,7 +60,7 @@ func TestFloodOfDistinctPromptsStaysWithinTheBound(t *testing.T) {
 		s := state.BackendNumber(i % 20)
 		chain := random(r, 1+r.IntN(600))
 		now += tick
-		if !m.Expect(s, chain) { // nobody takes it back: the tentative share floods too
+		if !m.Expect(s, chain) { // never removed, so the tentative locations are flooded too
 			refused++
 		}
 		added += learn(m, s, chain, now)
@@ -87,7 +87,7 @@ func TestFloodOfDistinctPromptsStaysWithinTheBound(t *testing.T) {
 	}
 }
 
-// What a peer tells is bounded as what clients send.
+// Locations from peers are bounded like those from clients.
 func TestFloodOfMergedRunsStaysWithinTheBound(t *testing.T) {
 	longtest.SkipIfShort(t)
 	longtest.SkipIfRaced(t)
@@ -136,7 +136,7 @@ func TestFullMapEvictsTheSoonestToExpireOfAllBackends(t *testing.T) {
 			t.Errorf("slot %d matches %d, want %d", i, got, want)
 		}
 	}
-	m.Void(0) // what is void goes before what is older
+	m.Void(0) // void locations are evicted before older valid ones
 	learn(m, 3, random(r, 100), 12*tick)
 	if got := walk(m, chains[2], 12*tick).Matched(2); got != 50 {
 		t.Errorf("slot 2 matches %d, want 50", got)
@@ -163,8 +163,8 @@ func TestPopularBlocksAreRemovedOneByOne(t *testing.T) {
 	}
 }
 
-// Deadlines are 32 bits of ticks, which come round every 52 days.
-func TestDeadlinesComeRound(t *testing.T) {
+// Deadlines are 32-bit tick counts, which wrap around every 52 days.
+func TestDeadlinesWrapAround(t *testing.T) {
 	m := testMap(t, time.Minute)
 	chain := random(seeded(), 10)
 	for now := 1<<32*tick - 2*time.Minute; now < 1<<32*tick+2*time.Minute; now += 20 * time.Second {

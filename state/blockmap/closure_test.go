@@ -6,10 +6,9 @@ import (
 	"time"
 )
 
-// checkClosure returns the first location that may outlive the one of the block
-// before, where that block isn't marked for it. One that has expired may, since
-// a walk that sees it infers nothing from it; and the blocks of a chain that
-// repeats a block.
+// checkClosure returns an error for the first location that may outlive its parent block's location
+// on the same backend, unless the parent is marked incompletePrefix. Expired locations are exempt,
+// because a walk infers nothing from them. So are the blocks of a chain that repeats a block.
 func checkClosure(m *Map, now time.Duration) error {
 	count := map[uint32]int{}
 	for id := uint32(1); id < m.incs.used; id++ {
@@ -47,8 +46,8 @@ func ensureClosed(t *testing.T, m *Map, now time.Duration) {
 	}
 }
 
-// A repaired block has its parent's deadline and goes before it.
-func TestRepairedLeafGoesBeforeItsParent(t *testing.T) {
+// A repaired block gets its parent's deadline, and is evicted before the parent.
+func TestRepairedLeafIsEvictedBeforeItsParent(t *testing.T) {
 	m := testMap(t, 100*tick)
 	learn(m, 1, []uint64{9}, 0)
 	learn(m, 1, []uint64{1}, 10*tick)
@@ -60,7 +59,7 @@ func TestRepairedLeafGoesBeforeItsParent(t *testing.T) {
 	}
 }
 
-func TestRepairBehindAnExpiredParentHidesNoHolder(t *testing.T) {
+func TestRepairBelowAnExpiredParentHidesNoHolder(t *testing.T) {
 	m := testMap(t, 100*tick)
 	learn(m, 1, []uint64{1}, 0)
 	learn(m, 2, []uint64{1}, 90*tick)
@@ -72,9 +71,9 @@ func TestRepairBehindAnExpiredParentHidesNoHolder(t *testing.T) {
 	ensureClosed(t, m, 110*tick)
 }
 
-// A delta that is later than what was learned here since has no position nearby; its
-// ancestors still go after it.
-func TestAncestorsOfLateDeltaGoAfterIt(t *testing.T) {
+// A delta that arrives after newer blocks were learned here finds no nearby position in the LRU
+// list. Its ancestors must still be evicted after it.
+func TestAncestorsOfALateDeltaAreEvictedAfterIt(t *testing.T) {
 	m := testMap(t, 100*tick)
 	m.steps = 1
 	learn(m, 1, []uint64{9}, 0)

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func TestGhostsTellWhatBecameOfDroppedBlocks(t *testing.T) {
+func TestGhostsRecordWhatBecameOfDroppedBlocks(t *testing.T) {
 	const backend, blocks, mirror = 3, 40, 400
 	expire := func(m *Map) { m.RemoveExpired(2*time.Minute, 1000) }
 	fill := func(m *Map, n int) { learn(m, backend, random(seeded(), blocks+n)[blocks:], 2*time.Minute) }

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// NextDeadline is when RemoveExpired has something to do: 0 while there are void
-// locations, else the soonest deadline; false if the map is empty.
+// NextDeadline returns when RemoveExpired next has work: 0 if there are void locations, and
+// otherwise the earliest deadline. It returns false if the map is empty.
 func (m *Map) NextDeadline() (time.Duration, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -17,12 +17,12 @@ func (m *Map) NextDeadline() (time.Duration, bool) {
 	if i == 0 {
 		return 0, false
 	}
-	// The 32 bits of a deadline are near the bits of the clock.
+	// A deadline has only 32 bits, so interpret it relative to the clock.
 	ahead := int32(m.entries.at(i).deadline - uint32(m.clock))
 	return time.Duration(max(int64(m.clock)+int64(ahead), 0)) << tickBits, true
 }
 
-// All puts every bucket in.
+// All selects every bucket.
 func (b *Buckets) All() {
 	for i := range b {
 		b[i] = 1<<64 - 1

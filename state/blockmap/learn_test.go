@@ -9,7 +9,7 @@ import (
 	"kvca/state"
 )
 
-func TestLearnTellsWhatIsNew(t *testing.T) {
+func TestLearnReportsNewLocations(t *testing.T) {
 	m := testMap(t, 100*tick)
 	chain := random(seeded(), 200)
 	for _, c := range []struct {
@@ -61,8 +61,8 @@ func TestForgetDropsTheRestOfAChain(t *testing.T) {
 	ensure(t, m)
 }
 
-// Forget may take a prefix away under a branch that stays. Then the backends
-// that do hold the prefix must still be found.
+// Forget may remove a prefix while a branch below it stays. The other backends that hold the prefix
+// must still be found.
 func TestForgottenPrefixDoesNotHideItsOtherHolders(t *testing.T) {
 	m := testMap(t, time.Minute)
 	learn(m, 1, []uint64{1, 2}, 0)
@@ -72,7 +72,7 @@ func TestForgottenPrefixDoesNotHideItsOtherHolders(t *testing.T) {
 		t.Errorf("matched %d, want 1", w.Matched(3))
 	}
 	m.Forget(3, []uint64{1}, 0) // now 2 has no parent
-	learn(m, 3, []uint64{1}, 0) // and this is another
+	learn(m, 3, []uint64{1}, 0) // this creates a new entry for block 1
 	learn(m, 4, []uint64{1, 5}, 0)
 	learn(m, 1, []uint64{1, 2}, 0)
 	m.Forget(1, []uint64{1}, 0)

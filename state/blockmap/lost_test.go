@@ -15,7 +15,8 @@ func dayLongMap(t *testing.T) *Map {
 	return m
 }
 
-// distinctChain returns so many blocks that no other number gives.
+// distinctChain returns a chain of the given length, which shares no block with the chain for any
+// other number.
 func distinctChain(number, blocks int) []uint64 {
 	chain := make([]uint64, blocks)
 	for i := range chain {
@@ -25,7 +26,7 @@ func distinctChain(number, blocks int) []uint64 {
 }
 
 func TestMapIsFullOnlyWhileItEvictsRecentLocations(t *testing.T) {
-	const prompts = 100 // twice the map
+	const prompts = 100 // twice what the map holds
 	for pause, want := range map[time.Duration]bool{time.Second: true, time.Minute: false} {
 		m := dayLongMap(t)
 		for i := range prompts {

@@ -50,7 +50,7 @@ func ensure(t testing.TB, m *Map) {
 	}
 }
 
-func TestConfigFaultsAreAllNamed(t *testing.T) {
+func TestConfigReportsAllErrors(t *testing.T) {
 	_, err := New(Config{MaxBytes: 1, TTL: -time.Second})
 	if err == nil || !strings.Contains(err.Error(), "MaxBytes") || !strings.Contains(err.Error(), "TTL") {
 		t.Fatalf("got %v", err)
@@ -68,7 +68,7 @@ func TestUnknownChainDivergesAtItsRoot(t *testing.T) {
 	}
 }
 
-func TestWalkTellsDivergenceReplicasAndDepths(t *testing.T) {
+func TestWalkReportsDivergenceReplicasAndDepths(t *testing.T) {
 	m := testMap(t, time.Minute)
 	if n := learn(m, 1, []uint64{10, 11, 12}, 0); n != 3 {
 		t.Fatalf("added %d, want 3", n)
@@ -154,8 +154,8 @@ func TestLocationExpiresAfterItsTTL(t *testing.T) {
 	ensure(t, m)
 }
 
-// A backend whose deep block has expired still holds the refreshed ones before
-// it, also where as many backends hold either.
+// A backend whose deep block has expired still holds the refreshed ones before it, even if both
+// have the same number of holders.
 func TestExpiredLeafDoesNotHideTheRefreshedPrefix(t *testing.T) {
 	m := testMap(t, 100*tick)
 	learn(m, 1, []uint64{1, 2, 3}, 0)
@@ -167,7 +167,7 @@ func TestExpiredLeafDoesNotHideTheRefreshedPrefix(t *testing.T) {
 	}
 }
 
-// Two callers may read the clock in one order and come here in the other.
+// Two callers may read the clock in one order, and call Learn in the other.
 func TestLearningWithAnEarlierTimeKeepsTheOrderOfDeadlines(t *testing.T) {
 	m := testMap(t, 100*tick)
 	learn(m, 1, []uint64{1, 2}, 10*tick)
@@ -216,7 +216,7 @@ func TestVoidForgetsABackendAtOnce(t *testing.T) {
 	ensure(t, m)
 }
 
-func TestVoidsBeyondTheIncarnationsThereAre(t *testing.T) {
+func TestVoidWorksMoreOftenThanThereAreIncarnations(t *testing.T) {
 	longtest.SkipIfShort(t)
 	longtest.SkipIfRaced(t)
 	m := testMap(t, time.Minute)

@@ -60,8 +60,8 @@ func BenchmarkPage(b *testing.B) {
 	}
 }
 
-// BenchmarkMergeFollowUp merges the next turn of a conversation: a new suffix of
-// three blocks behind 60 that are known.
+// BenchmarkMergeFollowUp merges the next turn of a conversation: a new suffix of three blocks after
+// 60 known ones.
 func BenchmarkMergeFollowUp(b *testing.B) {
 	m, chains := full(b, 60)
 	r := seeded()
@@ -95,8 +95,8 @@ func BenchmarkDigest(b *testing.B) {
 	}
 }
 
-// A delta of prompts that are new, in a map that grows: what a node does for each
-// request of the others.
+// BenchmarkMergeNew merges deltas of new prompts into a growing map, as a node does for each
+// request of its peers.
 func BenchmarkMergeNew(b *testing.B) {
 	m, err := New(Config{MaxBytes: 96 << 20, TTL: 10 * time.Minute})
 	if err != nil {

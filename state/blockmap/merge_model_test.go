@@ -12,14 +12,13 @@ import (
 	"kvca/state"
 )
 
-// location is what merging has to agree on.
+// location is the unit that merged maps must agree on.
 type location struct {
 	s    state.BackendNumber
 	hash uint64
 }
 
-// locations returns all that is used, with deadlines, by looking at every
-// entry.
+// locations returns all live locations with their deadlines, by scanning every entry.
 func locations(m *Map, now time.Duration) map[location]uint32 {
 	all := map[location]uint32{}
 	_ = eachEntry(m, func(_ uint32, e *entry) error {
@@ -39,14 +38,14 @@ func sameSet(a, b map[location]uint32) bool {
 	})
 }
 
-// telling is a run as drawn, with whom it is about.
+// telling is a drawn run, with the backend that it belongs to.
 type telling struct {
 	s state.BackendNumber
 	r Run
 }
 
-// run draws a path of the model's tree for a backend; from is where it starts,
-// given the chain to its end.
+// run draws a path of the model's tree for a backend. Given the path's whole chain, from returns
+// the index at which the run starts.
 func (x *model) run(t *rapid.T, from func(s state.BackendNumber, chain []uint64) int) telling {
 	s, chain := x.number(t), x.chain(t)
 	if len(chain) == 0 {
@@ -60,7 +59,7 @@ func (x *model) run(t *rapid.T, from func(s state.BackendNumber, chain []uint64)
 	return telling{s, r}
 }
 
-// runAnywhere may leave what is before the run unsaid.
+// runAnywhere draws a run that may start in the middle of a chain, without its ancestors.
 func (x *model) runAnywhere(t *rapid.T) telling {
 	g := x.run(t, func(_ state.BackendNumber, chain []uint64) int {
 		return rapid.IntRange(0, len(chain)-1).Draw(t, "from")
@@ -71,7 +70,7 @@ func (x *model) runAnywhere(t *rapid.T) telling {
 	return g
 }
 
-// connected starts a run at the root or behind what the backend holds.
+// connected starts a run at the root, or after a block that the backend holds.
 func (x *model) connected(t *rapid.T) func(state.BackendNumber, []uint64) int {
 	return func(s state.BackendNumber, chain []uint64) int {
 		n := 0
@@ -96,8 +95,8 @@ func (x *model) set(s state.BackendNumber, hash uint64, deadline time.Duration) 
 	x.held[s] = append(x.held[s], held{hash, deadline})
 }
 
-// Extend merges a delta that is connected to what is held, so that the model knows
-// what becomes of all deadlines.
+// Extend merges a delta that is connected to the held blocks, so that the model can predict all
+// deadlines.
 func (x *model) Extend(t *rapid.T) {
 	g := x.run(t, x.connected(t))
 	want := 0
@@ -137,7 +136,7 @@ func (x *model) Fill(t *rapid.T) {
 	}
 }
 
-// What is merged behind what is held leaves the map as exact as Learn does.
+// Merging runs that continue held blocks keeps the map as exact as Learn does.
 func TestMapAgreesWithModelWhenMerging(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		x := newModel(small(chunkLen, chunkLen))
@@ -146,14 +145,14 @@ func TestMapAgreesWithModelWhenMerging(t *testing.T) {
 		actions := x.actions("Forget", "SetMirror")
 		actions["Extend"], actions["Fill"], actions[""] = x.Extend, x.Fill, x.checkClosed
 		if x.m.steps < maxSteps {
-			delete(actions, "VacuumAll") // it may leave something behind in an unsorted list
+			delete(actions, "VacuumAll") // it may miss entries in an unsorted list
 		}
 		t.Repeat(actions)
 		x.finish(t)
 	})
 }
 
-// checkWalk compares a walk with what the entries say themselves.
+// checkWalk compares a walk with a scan of the entries.
 func (x *model) checkWalk(t *rapid.T) {
 	chain := x.chain(t)
 	all := locations(x.m, x.now)
@@ -188,8 +187,8 @@ func (x *model) checkWalk(t *rapid.T) {
 	}
 }
 
-// Whatever is told in whatever order, within whatever bounds: no walk misses a
-// holder or believes in what isn't there, and the bounds hold.
+// For any runs, merged in any order and under any limits, no walk misses a holder or reports a
+// location that isn't there, and the limits hold.
 func TestWalksFindEveryHolderWhateverIsMerged(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		x := newModel(small(rapid.SampledFrom([]uint32{16, 60, chunkLen}).Draw(t, "entries"), chunkLen))
@@ -249,7 +248,7 @@ func apply(all []telling, extend bool, now time.Duration) map[location]uint32 {
 	return locations(m, now)
 }
 
-// grouped cuts runs in two, the second the child of the first.
+// grouped splits runs in two, so that the second part is the child of the first.
 func grouped(t *rapid.T, all []telling) (parts []telling) {
 	for _, g := range all {
 		n := rapid.IntRange(0, len(g.r.Hashes)-1).Draw(t, "cut")
@@ -298,7 +297,7 @@ func TestDeltasFromTheRootGiveTheSameDeadlinesInAnyOrder(t *testing.T) {
 	})
 }
 
-func TestRepairToldTwiceChangesNothing(t *testing.T) {
+func TestRepeatedRepairChangesNothing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		x := newModel(small(chunkLen, chunkLen))
 		for range 5 {

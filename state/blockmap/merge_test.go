@@ -12,7 +12,7 @@ func merge(m *Map, s state.BackendNumber, r Run, extend bool, now time.Duration)
 	return m.Merge(s, m.Generation(s), r, extend, now)
 }
 
-func TestMergedDeltaRefreshesWhatIsBeforeIt(t *testing.T) {
+func TestMergedDeltaRefreshesItsAncestors(t *testing.T) {
 	m := testMap(t, 100*tick)
 	chain := random(seeded(), 300)
 	learn(m, 1, chain, 0)
@@ -54,7 +54,7 @@ func TestMergeOfAnotherGenerationDoesNothing(t *testing.T) {
 	}
 }
 
-func TestMergeOfWhatHasExpiredOnItsWayDoesNothing(t *testing.T) {
+func TestMergeOfARunThatExpiredInTransitDoesNothing(t *testing.T) {
 	m := testMap(t, 100*tick)
 	for _, extend := range []bool{true, false} {
 		r := Run{Hashes: []uint64{1, 2}, Idle: 99*tick + 1}
@@ -126,7 +126,7 @@ func TestRepairAddsNothingThatAFullMirrorWouldEvict(t *testing.T) {
 }
 
 // A repair that finds no position within its steps must not put new blocks among the oldest, nor
-// old ones behind the prefix that all conversations share.
+// old ones after the prefix that all conversations share.
 func TestRepairFarFromBothEndsGoesToTheCloserOne(t *testing.T) {
 	for _, shared := range []bool{false, true} {
 		m, r := testMap(t, time.Hour), seeded()

@@ -80,8 +80,8 @@ func (x *model) checkFan(t *rapid.T, blocks map[uint64]bool) {
 	}
 }
 
-// requests counts, for each block of the chain, the requests under way with all
-// blocks up to it.
+// requests counts, for each block of the chain, the requests in flight that share the prefix up to
+// that block.
 func (x *model) requests(chain []uint64) []int {
 	counts := make([]int, len(chain))
 	for _, p := range x.pending {
@@ -92,7 +92,8 @@ func (x *model) requests(chain []uint64) []int {
 	return counts
 }
 
-// awaited bounds the leading blocks of the chain that the requests under way bring to s.
+// awaited returns bounds on how many leading blocks of the chain the requests in flight will bring
+// to s.
 func (x *model) awaited(s state.BackendNumber, chain []uint64) (least, most int) {
 	for _, p := range x.pending {
 		if p.s != s {
@@ -155,7 +156,7 @@ func (x *model) checkDepth(t *rapid.T, w *Walk, s state.BackendNumber, chain []u
 	}
 }
 
-// finish lets everything end: nothing may be left.
+// finish ends all requests and expires all locations, and checks that the map is empty.
 func (x *model) finish(t *rapid.T) {
 	for _, p := range x.pending {
 		x.m.Unexpect(p.s, p.chain)

@@ -15,8 +15,8 @@ const (
 	modelSlots = 5
 )
 
-// model is the map as simple as it can be said: what each backend holds, oldest
-// first, with nothing removed but by Void, Forget and the mirror.
+// model is the simplest possible block map: a list of each backend's blocks, oldest first. Only
+// Void, Forget and the mirror's size limit remove blocks.
 type model struct {
 	m       *Map
 	now     time.Duration
@@ -25,7 +25,7 @@ type model struct {
 	gen     [modelSlots]uint64
 	mirror  [modelSlots]int
 	pending []pending
-	forgot  bool // then Matched may be too large
+	forgot  bool // Forget was called, so Matched may be too large
 }
 
 type held struct {
@@ -33,14 +33,14 @@ type held struct {
 	deadline time.Duration
 }
 
-// pending is a request under way.
+// pending is a request in flight.
 type pending struct {
 	s     state.BackendNumber
 	chain []uint64
 	// void says that s was voided since the request began.
 	void bool
-	// overtaken says that a request from after the void has ended first. Unexpect can't tell the
-	// two apart, so the map may take this one for live.
+	// overtaken says that a request from after the void has ended first. Unexpect can't distinguish
+	// the two, so the map may treat this one as live.
 	overtaken bool
 }
 
@@ -48,7 +48,7 @@ func newModel(m *Map) *model {
 	return &model{m: m, parent: map[uint64]uint64{}}
 }
 
-// mix stands for the keyed hash.
+// mix stands in for the keyed hash.
 func mix(parent, block uint64) uint64 {
 	h := (parent ^ (block+1)*0x9E3779B97F4A7C15) * 0xBF58476D1CE4E5B9
 	h ^= h >> 27
@@ -111,8 +111,8 @@ func (x *model) Learn(t *rapid.T) {
 		}
 		x.trim(s)
 	}
-	// With a mirror, one piece may evict what the next one adds again, and
-	// what is beyond it is not added at all.
+	// With a mirror limit, one piece of the chain may evict blocks that the next piece adds again.
+	// Blocks beyond the limit are not added at all.
 	if added != want && x.mirror[s] == 0 || added < want && len(chain) <= x.mirror[s] {
 		t.Fatalf("added %d, want %d", added, want)
 	}
@@ -216,8 +216,8 @@ func TestMapNeverUnderestimatesAfterForget(t *testing.T) {
 	})
 }
 
-// At its bound the map forgets more than the model, so only what it says of
-// itself is compared, and that all it believes the model believes too.
+// A full map forgets more than the model. So the test only checks the map's own invariants, and
+// that the model has every location that the map reports.
 func TestFullMapStaysConsistent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		x := newModel(small(16, 12))

@@ -13,8 +13,8 @@ import (
 	"kvca/state"
 )
 
-// pull copies what from holds in the given buckets to to, as repair does: pages
-// become runs, which are merged without extending anything.
+// pull copies the given buckets from one map to another, as a repair does. Pages become runs, which
+// are merged without extending any deadline.
 func pull(to, from *Map, s state.BackendNumber, b *Buckets, now time.Duration, limit int) (added int) {
 	var r Run
 	flush := func() {
@@ -37,7 +37,7 @@ func pull(to, from *Map, s state.BackendNumber, b *Buckets, now time.Duration, l
 	return added
 }
 
-func TestPageTellsNewestFirstAndParentsBeforeTheirChildren(t *testing.T) {
+func TestPageReturnsNewestFirstAndParentsBeforeTheirChildren(t *testing.T) {
 	m := testMap(t, time.Minute)
 	r := seeded()
 	trunk := random(r, 40)
@@ -73,7 +73,7 @@ func TestPageTellsNewestFirstAndParentsBeforeTheirChildren(t *testing.T) {
 	}
 }
 
-func TestPageTellsOnlyTheBucketsAskedFor(t *testing.T) {
+func TestPageReturnsOnlyTheRequestedBuckets(t *testing.T) {
 	m := testMap(t, time.Minute)
 	chain := random(seeded(), 500)
 	learn(m, 1, chain, 0)
@@ -108,8 +108,8 @@ func TestPageOfAVoidedSlotEnds(t *testing.T) {
 	}
 }
 
-// What is neither used nor removed while it is paged is told.
-func TestPageTellsAllThatStays(t *testing.T) {
+// Paging returns every location that is neither used nor removed meanwhile.
+func TestPageReturnsEveryUnchangedLocation(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := small(8*chunkLen, 4*chunkLen) // so large that nothing is evicted
 		r := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
@@ -182,8 +182,8 @@ func TestPagesMakeAnEmptyMapTheSame(t *testing.T) {
 	}
 }
 
-// While both nodes learn, their differences are repaired again and again. Once
-// they are at rest, one round each way makes them the same.
+// While both nodes learn, their differences are repaired again and again. Once they are idle, one
+// round each way makes them the same.
 func TestRepairMakesTwoMapsTheSameOnceTheyAreAtRest(t *testing.T) {
 	longtest.SkipIfShort(t)
 	nodes := [2]*Map{testMap(t, time.Hour), testMap(t, time.Hour)}
@@ -233,8 +233,7 @@ func TestRepairMakesTwoMapsTheSameOnceTheyAreAtRest(t *testing.T) {
 	ensure(t, nodes[1])
 }
 
-// keyed names a backend's backend as the cluster does: by something that is the
-// same on every node.
+// keyed identifies a backend as the cluster does, by a key that is the same on every node.
 func keyed(horizon time.Duration) func(state.BackendNumber) (uint64, time.Duration, bool) {
 	return func(s state.BackendNumber) (uint64, time.Duration, bool) {
 		return uint64(s)*0x9E3779B97F4A7C15 + 1, horizon, true
@@ -247,7 +246,7 @@ func digest(m *Map, now time.Duration) *Digest {
 	return &d
 }
 
-// A change of these is a change of what nodes tell each other.
+// Changing these values changes the protocol between nodes.
 func TestDigestsAreTheSameOnEveryVersion(t *testing.T) {
 	for _, c := range []struct {
 		hash, key, mark uint64

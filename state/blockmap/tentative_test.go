@@ -37,7 +37,7 @@ func TestTentativeLocationsCountInExpectedOnly(t *testing.T) {
 	ensure(t, m)
 }
 
-func TestVoidBetweenExpectAndUnexpectKeepsThePairs(t *testing.T) {
+func TestExpectAndUnexpectStayPairedAcrossAVoid(t *testing.T) {
 	m := testMap(t, time.Minute)
 	long, short := []uint64{1, 2, 3}, []uint64{1, 2}
 	m.Expect(1, long)
@@ -94,8 +94,8 @@ func TestExpectBeyondItsBoundRecordsNothing(t *testing.T) {
 	ensure(t, m)
 }
 
-// A burst with one prefix is known to be shared before the first answer.
-func TestRequestsUnderWayCountAsContinuations(t *testing.T) {
+// A burst with one prefix is known to be shared before the first response.
+func TestRequestsInFlightCountAsContinuations(t *testing.T) {
 	m := testMap(t, time.Minute)
 	chains := [][]uint64{{1, 2, 10}, {1, 2, 11}, {1, 2, 12}, {1, 2}, {1, 20}}
 	for i, chain := range chains {

@@ -9,8 +9,8 @@ import (
 	"kvca/state"
 )
 
-// A long walk lets writers in between its pieces, and they may bring backends
-// that it has made no room for.
+// A long walk releases the lock between its pieces, so writers may add backends for which it has
+// allocated no space.
 func TestLongWalkMeetsNewBackends(t *testing.T) {
 	longtest.SkipIfShort(t)
 	chain := random(seeded(), walkPiece+10)

@@ -8,7 +8,7 @@ import (
 	"kvca/state/chain"
 )
 
-// prose is text that only this seed gives, of about n bytes.
+// prose returns about n bytes of text that is unique to the seed.
 func prose(seed, n int) string {
 	var sb strings.Builder
 	for i := 0; sb.Len() < n; i++ {
@@ -17,7 +17,7 @@ func prose(seed, n int) string {
 	return sb.String()
 }
 
-// codexRequest has the form of the requests of Codex: turn is what was said so far.
+// codexRequest returns a request as Codex sends it. turns is the conversation so far.
 func codexRequest(session, request int, tools string, turns ...string) string {
 	var items []string
 	for i, text := range append([]string{prose(1, 4000)}, turns...) {
@@ -25,13 +25,13 @@ func codexRequest(session, request int, tools string, turns ...string) string {
 		items = append(items, fmt.Sprintf(`{"type":"message","id":"msg_%d_%d","role":%q,"content":[{"type":"input_text","text":%q}]}`, session, i, role, text))
 	}
 	fields := []string{fmt.Sprintf(`"turn_id":"%d-%d"`, session, request), fmt.Sprintf(`"session_id":"%d"`, session), `"originator":"cli"`}
-	fields = append(fields[request%3:], fields[:request%3]...) // a hash map's order
+	fields = append(fields[request%3:], fields[:request%3]...) // the order varies, as in a hash map
 	return fmt.Sprintf(`{"model":"coder","stream":true,"input":[%s],"tools":[%s],"tool_choice":"auto","parallel_tool_calls":true,"reasoning":{"summary":"auto"},"store":false,"prompt_cache_key":"%d","client_metadata":{%s}}`,
 		strings.Join(items, ","), tools, session, strings.Join(fields, ","))
 }
 
-// claudeRequest has the form of the requests of Claude Code, which marks the newest message
-// and lists the user's texts.
+// claudeRequest returns a request as Claude Code sends it. It marks the newest message, and lists
+// the user's texts.
 func claudeRequest(session int, turns ...string) string {
 	var messages, safeguards []string
 	for i, text := range turns {
@@ -48,7 +48,8 @@ func claudeRequest(session int, turns ...string) string {
 		strings.Join(messages, ","), session, prose(1, 4000), prose(2, 2000), session, 1000*len(turns), strings.Join(safeguards, ","))
 }
 
-// What an engine finds in its cache, the chains of two requests of a coding agent share.
+// The chains of two requests of a coding agent share the prefix that an engine would find in its
+// cache.
 func TestRequestsOfCodingAgentsShareWhatEnginesShare(t *testing.T) {
 	a, b, c := prose(11, 1500), prose(12, 1500), prose(13, 1500)
 	tools := fmt.Sprintf(`{"type":"function","name":"shell","description":%q}`, prose(3, 2000))
@@ -56,7 +57,7 @@ func TestRequestsOfCodingAgentsShareWhatEnginesShare(t *testing.T) {
 		name          string
 		ep            Endpoint
 		first, second string
-		least         float64 // share of the shorter one's blocks
+		least         float64 // the share of the shorter request's blocks
 	}{
 		{"Codex, next request", Responses, codexRequest(1, 1, tools, a), codexRequest(1, 2, tools, a, b, c), 1},
 		{"Codex, new session", Responses, codexRequest(1, 1, tools, a), codexRequest(2, 1, tools, b), 0.75},

@@ -10,7 +10,7 @@ var formatFields = []string{
 	`"text":{"format":{"type":"json_object"}}`, `"output_config":{"format":{"type":"json_schema"}}`,
 }
 
-func TestAnswerFormatsStandBehindTheMessages(t *testing.T) {
+func TestResponseFormatsComeAfterTheMessages(t *testing.T) {
 	for _, ep := range []Endpoint{Chat, Messages} {
 		plain := cbrOf(t, ep, chatWith(""))
 		for _, field := range formatFields {
@@ -21,7 +21,7 @@ func TestAnswerFormatsStandBehindTheMessages(t *testing.T) {
 	}
 }
 
-func TestWhatStandsBesideANestedFormatStaysBeforeTheMessages(t *testing.T) {
+func TestSiblingsOfANestedFormatStayBeforeTheMessages(t *testing.T) {
 	with := func(fields string) string { return cbrOf(t, Messages, chatWith(`,"output_config":{`+fields+`}`)) }
 	high := with(`"effort":"high"`)
 	one, other := with(`"format":{"a":1},"effort":"high"`), with(`"effort":"high","format":{"a":2}`)
@@ -30,7 +30,7 @@ func TestWhatStandsBesideANestedFormatStaysBeforeTheMessages(t *testing.T) {
 	}
 }
 
-func TestSomeModelsAndOperatorsPutAnswerFormatsBeforeTheMessages(t *testing.T) {
+func TestSomeModelsAndOperatorsPutResponseFormatsBeforeTheMessages(t *testing.T) {
 	takenIn, err := Compile(Options{In: []string{"response_format", "tool_choice", "parallel_tool_calls", "text", "output_config"}})
 	if err != nil {
 		t.Fatal(err)

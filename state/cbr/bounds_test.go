@@ -14,8 +14,8 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// hostile are bodies made to hang or bloat a reader, with the fault they give, if
-// any.
+// hostile are bodies designed to make a parser hang or use too much memory, each with its expected
+// error code, if any.
 var hostile = sync.OnceValue(func() map[string]struct{ body, code string } {
 	var duplicates, deepDuplicates, fields, collisions, nested strings.Builder
 	for i := range 100_000 {
@@ -74,12 +74,12 @@ func TestHostileBodiesCostNoMoreThanTheirSize(t *testing.T) {
 			if fault, _ := err.(*Error); c.code == "" && err != nil || c.code != "" && (fault == nil || fault.Code != c.code) {
 				t.Errorf("got %v, want code %q", err, c.code)
 			}
-			// Far above what a busy machine needs, far below what squares of these
-			// sizes would take.
+			// The limit is far above what a busy machine needs, and far below what quadratic time
+			// would take.
 			if took > 15*time.Second {
 				t.Errorf("took %v", took)
 			}
-			// Every byte ever allocated is counted here, the bytes of scratch outgrown too.
+			// This counts every byte ever allocated, including scratch buffers that were outgrown.
 			if used := after.TotalAlloc - before.TotalAlloc; used > uint64(16*len(c.body))+1<<20 {
 				t.Errorf("%d bytes allocated for a body of %d", used, len(c.body))
 			}

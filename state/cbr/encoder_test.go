@@ -9,7 +9,7 @@ import (
 	"kvca/state/chain"
 )
 
-func TestFaultsOfABody(t *testing.T) {
+func TestInvalidBodiesAreRejected(t *testing.T) {
 	nest := strings.Repeat
 	for _, c := range []struct {
 		body, code string
@@ -94,7 +94,7 @@ func TestFaultsOfABody(t *testing.T) {
 	}
 }
 
-func TestFaultSaysWhatWasExpectedWhatCameAndWhatToDo(t *testing.T) {
+func TestErrorSaysWhatWasExpectedWhatWasFoundAndWhatToDo(t *testing.T) {
 	for body, parts := range map[string][]string{
 		`{"model":"m",}`:         {"byte 13", "field name", "'}'", "send"},
 		`{"model":"m"`:           {"byte 12", "comma", "the end of the body"},
@@ -114,7 +114,7 @@ func TestFaultSaysWhatWasExpectedWhatCameAndWhatToDo(t *testing.T) {
 	}
 }
 
-// What a prompt holds is the engine's to judge: it answers with its own words.
+// The gateway does not validate a prompt's content. The engine does, and returns its own error.
 func TestPromptOfAnyKindPasses(t *testing.T) {
 	for _, prompt := range []string{`[]`, `null`, `"x"`, `7`, `{}`, `true`, `[1]`, `["x"]`, `[null,[],{}]`, `[{"role":7,"content":7}]`, `[{"content":[1,"x",null,[]]}]`} {
 		for _, ep := range everyEndpoint {
@@ -138,9 +138,9 @@ func TestPromptsOfOtherKindsDiffer(t *testing.T) {
 	}
 }
 
-// The marks of a follow-up must contain the last mark of the request before it,
-// at whatever length, and nothing that another conversation has.
-func TestAFollowUpMeetsTheMarkOfTheRequestBefore(t *testing.T) {
+// A follow-up's marks must contain the last mark of the previous request, at any length, and no
+// mark of another conversation.
+func TestFollowUpContainsTheLastMarkOfThePreviousRequest(t *testing.T) {
 	for _, ep := range []Endpoint{Chat, Responses, Messages} {
 		list := map[Endpoint]string{Chat: "messages", Messages: "messages", Responses: "input"}[ep]
 		marks := func(name string, turns int) []chain.Mark {

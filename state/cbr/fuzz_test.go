@@ -35,11 +35,11 @@ func addSeeds(f *testing.F) {
 	}
 }
 
-// readable says by another parser whether a body is one that Encode has to read,
-// and how deep it nests.
+// readable uses an independent parser to decide whether Encode must accept a body, and returns the
+// body's nesting depth.
 func readable(body []byte) (ok bool, depth int) {
-	// Lone surrogates are taken, which that parser only does together with invalid
-	// UTF-8.
+	// Encode accepts lone surrogates. The other parser only does so if it also allows invalid
+	// UTF-8, so check that first.
 	if !utf8.Valid(body) {
 		return false, 0
 	}
@@ -85,7 +85,7 @@ func FuzzEncodeTakesWhatAStrictParserTakes(f *testing.F) {
 	})
 }
 
-// checkOutput checks what has to hold of every CBR.
+// checkOutput checks the invariants of every CBR.
 func checkOutput(t *testing.T, body, cbr []byte, req Request) {
 	bound := 2*len(body) + 64
 	if req.Media {
@@ -106,9 +106,8 @@ func checkOutput(t *testing.T, body, cbr []byte, req Request) {
 	}
 }
 
-// An engine's view of a body is the one that the JSON package of the standard
-// library gives; a body that is spelled anew from it must have the same CBR
-// wherever nothing but white space and escapes has changed.
+// An engine sees a body as the standard library's JSON package decodes it. So a body that is
+// written again with only different white space and escapes must have the same CBR.
 func FuzzRespelledBodyHasTheSameCBR(f *testing.F) {
 	addSeeds(f)
 	f.Fuzz(func(t *testing.T, ep byte, body []byte) {

@@ -27,9 +27,9 @@ type golden struct {
 	Hashes   []string        `json:"hashes"` // 16 hex digits each
 }
 
-// A change of these figures is a change of the byte format: nodes of both kinds
-// would not share a single location, so Version has to change with them. Where only a
-// model's default order changes, DefaultOrders does.
+// Changing these values changes the byte format. Old and new nodes would not share a single
+// location, so Version must change too. If only a model's default order changes, change
+// DefaultOrders instead.
 func TestByteFormatIsStable(t *testing.T) {
 	cases := readGolden(t)
 	for i := range cases {

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// cbrOf encodes a body that has to be readable.
+// cbrOf encodes a body that must be valid.
 func cbrOf(t testing.TB, ep Endpoint, body string) string {
 	t.Helper()
 	cbr, _ := encoded(t, ep, body, nil)
@@ -28,7 +28,7 @@ func encoded(t testing.TB, ep Endpoint, body string, rules *Rules) (string, Requ
 	return out.String(), req
 }
 
-// faultOf encodes a body that must not be readable.
+// faultOf encodes a body that must be invalid, and returns the error.
 func faultOf(t testing.TB, ep Endpoint, body string) *Error {
 	t.Helper()
 	var out bytes.Buffer
@@ -57,8 +57,8 @@ func wantDifferent(t *testing.T, ep Endpoint, a, b string) {
 	}
 }
 
-// promptOf is a CBR without the digest of unknown fields: all that a longer conversation
-// repeats.
+// promptOf returns a CBR without the digest of unknown fields. That is the part that a longer
+// conversation repeats.
 func promptOf(cbr string) string {
 	if at := len(cbr) - digestSize; at >= 0 && cbr[at] == tagDigest && cbr[at+1] == byte(digestUnknown) {
 		return cbr[:at]
@@ -66,7 +66,7 @@ func promptOf(cbr string) string {
 	return cbr
 }
 
-// chatWith is a chat with the given further top-level fields.
+// chatWith is a chat with the given additional top-level fields.
 func chatWith(fields string) string {
 	return `{"model":"m","messages":[{"role":"user","content":"hi"}]` + fields + `}`
 }
@@ -74,12 +74,11 @@ func chatWith(fields string) string {
 // withMessages is a chat of the given messages.
 func withMessages(messages string) string { return `{"model":"m","messages":[` + messages + `]}` }
 
-// userSays is a message of the user with the given content.
+// userSays returns a user message with the given content.
 func userSays(content string) string { return `{"role":"user","content":` + content + `}` }
 
-// decode turns a CBR back into text in which nothing can be confused, and fails
-// on bytes that follow no grammar. That it exists, and that it is the inverse of
-// encoding, is what shows that two requests never share a CBR by their framing.
+// decode turns a CBR back into unambiguous text, and fails on bytes that don't follow the grammar.
+// Because it inverts the encoding, the framing can never give two different requests the same CBR.
 func decode(cbr []byte) (string, error) {
 	if len(cbr) < 2 || cbr[0] != formatVersion {
 		return "", errors.New("no header")
@@ -96,7 +95,7 @@ func decode(cbr []byte) (string, error) {
 		d.rest = d.rest[1:]
 		d.out.WriteString(" prompt")
 		for len(d.rest) > 0 && d.err == nil {
-			if d.rest[0] < tagFirst { // tools behind system text
+			if d.rest[0] < tagFirst { // tools after the system prompt
 				d.field()
 			} else {
 				d.value()

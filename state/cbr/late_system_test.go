@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestOnlyASystemMessageBehindTheLastAnswerIsAdded(t *testing.T) {
+func TestAddsSystemTextIsSetOnlyAfterTheLastAssistantMessage(t *testing.T) {
 	for roles, want := range map[string]bool{
 		"system user":                               false,
 		"user system":                               false,

@@ -55,7 +55,7 @@ func TestMediaHaveTheLengthOfTheirTokens(t *testing.T) {
 	}
 }
 
-// What the turns after a picture add comes after its blocks, which they share.
+// The turns after a picture share the picture's blocks, and add their own after them.
 func TestAFollowUpSharesThePicture(t *testing.T) {
 	for _, c := range mediaBodies {
 		if endpoints[c.ep].text {
@@ -69,7 +69,7 @@ func TestAFollowUpSharesThePicture(t *testing.T) {
 	}
 }
 
-func TestTextIsNoMedia(t *testing.T) {
+func TestTextIsNotTreatedAsMedia(t *testing.T) {
 	for ep, body := range map[Endpoint]string{
 		Chat:     withMessages(userSays(`"` + photo(10_000, "AbCd") + `"`)),
 		Messages: withMessages(userSays(`[{"type":"document","source":{"type":"text","media_type":"text/plain","data":"` + strings.Repeat("word ", 2_000) + `"}}]`)),
@@ -83,7 +83,7 @@ func TestTextIsNoMedia(t *testing.T) {
 	}
 }
 
-func TestMoreMediaThanEnginesTakeCostNoMore(t *testing.T) {
+func TestMediaExpansionIsBounded(t *testing.T) {
 	part := `{"type":"image_url","image_url":"a"}`
 	body := withMessages(userSays(`[` + part + strings.Repeat(`,`+part, 20_000) + `]`))
 	if n := len(cbrOf(t, Chat, body)); n > 2*len(body)+maxExpanded*image.tokens()*bytesPerToken {

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// wantOrder checks that the parts stand in that order in the CBR.
+// wantOrder checks that the parts appear in the given order in the CBR.
 func wantOrder(t *testing.T, ep Endpoint, body string, rules *Rules, parts ...string) {
 	t.Helper()
 	cbr, _ := encoded(t, ep, body, rules)
@@ -23,7 +23,7 @@ func wantOrder(t *testing.T, ep Endpoint, body string, rules *Rules, parts ...st
 	}
 }
 
-func TestToolsAndSystemTextStandAsTheModelPrintsThem(t *testing.T) {
+func TestToolsAndSystemPromptFollowTheModelsTemplateOrder(t *testing.T) {
 	bodies := map[Endpoint]string{
 		Chat:      `{"model":"MODEL","messages":[{"role":"system","content":"SYSTEM"},{"role":"user","content":"TEXT"}],"tools":["TOOLS"],"reasoning_effort":"low"}`,
 		Messages:  `{"model":"MODEL","system":"SYSTEM","messages":[{"role":"user","content":"TEXT"}],"tools":["TOOLS"],"tool_choice":"auto"}`,
@@ -48,8 +48,8 @@ func TestToolsAndSystemTextStandAsTheModelPrintsThem(t *testing.T) {
 	}
 }
 
-// Where a model prints the system text first, appending messages still changes nothing
-// before their position, whatever the first message is.
+// If a model's template puts the system prompt before the tools, appending messages still changes
+// no earlier byte, whatever the first message is.
 func TestAppendingKeepsThePlaceOfTools(t *testing.T) {
 	const tools = `"tools":["TOOLS"],"model":"gpt-oss"`
 	for _, list := range [][]string{
@@ -72,7 +72,7 @@ func TestAppendingKeepsThePlaceOfTools(t *testing.T) {
 	}
 }
 
-func TestOrderIsKnownByItsName(t *testing.T) {
+func TestOrderIsParsedFromItsName(t *testing.T) {
 	for name, want := range map[string]Order{"tools-first": ToolsFirst, "system-first": SystemFirst, "": DefaultOrder, "system": DefaultOrder} {
 		if got, ok := ParseOrder(name); got != want || ok != (want != DefaultOrder) || ok && got.String() != name {
 			t.Errorf("%q: %v, %v", name, got, ok)
@@ -80,7 +80,7 @@ func TestOrderIsKnownByItsName(t *testing.T) {
 	}
 }
 
-func TestDefaultOrderIsThatOfThePublishedTemplate(t *testing.T) {
+func TestDefaultOrderMatchesThePublishedTemplate(t *testing.T) {
 	for want, models := range map[Order]string{
 		SystemFirst: `meta-llama/Llama-3.1-8B-Instruct llama3.2:3b google/gemma-4-31B-it gemma4:latest qwen3:8b qwen2.5:7b
 			Mistral-Medium-3.5-128B NVIDIA-Nemotron-3-Nano-30B LFM2.5-1.2B Olmo-3-7B-Instruct DeepSeek-V4.1-Flash`,

@@ -10,8 +10,8 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// The vector step and the step in Go alone must stop at the same byte, whatever
-// it is and wherever it stands, and write no further than slack allows.
+// The vector code and the pure Go code must stop at the same byte, whatever its value and position,
+// and must write no further than slack allows.
 func TestBothCopiesStopAtTheSameByte(t *testing.T) {
 	seed := longtest.Seed(t)
 	r := rand.New(rand.NewPCG(seed, 1))

@@ -12,11 +12,11 @@ import (
 	"pgregory.net/rapid"
 )
 
-// speller writes JSON of one meaning in the many ways clients have: white space,
-// escapes, and, where free, number spelling, field order, nulls and duplicates.
+// speller writes equivalent JSON in the many ways that clients do. It varies white space and
+// escapes and, where they don't matter, number formats, field order, nulls and duplicates.
 type speller struct {
 	t     *rapid.T
-	plain bool // no freedom: the same JSON each time
+	plain bool // no variation: the same JSON each time
 }
 
 func (s speller) pick(n int) int {
@@ -46,7 +46,7 @@ func (s speller) text(text string) string {
 	return sb.String() + `"`
 }
 
-// number spells a whole number.
+// number writes an integer in a random format.
 func (s speller) number(n int64) string {
 	if n == 0 {
 		return []string{"0", "-0", "0.0", "0e7"}[s.pick(4)]
@@ -54,7 +54,7 @@ func (s speller) number(n int64) string {
 	return []string{fmt.Sprint(n), fmt.Sprintf("%d.0", n), fmt.Sprintf("%de0", n), fmt.Sprintf("%d0E-1", n), fmt.Sprintf("%d.000e+00", n)}[s.pick(5)]
 }
 
-// pair is a field of a value to be spelled, with its value already spelled.
+// pair is a field of an object, with its value already encoded.
 type pair struct{ key, value string }
 
 func (s speller) object(pairs []pair) string {
@@ -69,7 +69,7 @@ func (s speller) object(pairs []pair) string {
 	return sb.String() + "}"
 }
 
-// fixed spells an object whose field order is free.
+// fixed writes an object whose field order does not matter.
 func (s speller) fixed(pairs []pair) string {
 	if s.plain {
 		return s.object(pairs)
@@ -88,7 +88,7 @@ func (s speller) list(items []string) string {
 	return "[" + s.space() + strings.Join(items, s.space()+","+s.space()) + s.space() + "]"
 }
 
-// tree is any JSON, below the fixed models.
+// tree is arbitrary JSON, nested below the objects whose schema is known.
 type tree struct {
 	kind  int // string, number, literal, array, object
 	text  string
@@ -139,7 +139,7 @@ func (n tree) spell(s speller) string {
 	return s.object(pairs)
 }
 
-// chat is the meaning of a chat.
+// chat is the content of a chat request, independent of its JSON encoding.
 type chat struct {
 	model    string
 	extra    map[string]tree
@@ -245,7 +245,7 @@ func TestAppendingMessagesKeepsEveryEarlierByte(t *testing.T) {
 
 // Two chats share a CBR only if they mean the same: decoding gives back what was
 // encoded.
-func TestCBRTellsChatsApart(t *testing.T) {
+func TestDifferentChatsHaveDifferentCBRs(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		a, b := drawChat(r), drawChat(r)
 		if rapid.Bool().Draw(r, "alike") {
@@ -288,7 +288,7 @@ func TestCanonicalNumbersKeepTheirValue(t *testing.T) {
 	})
 }
 
-func TestTextIsKeptAndNothingElseIsTaken(t *testing.T) {
+func TestValidTextIsKeptAndInvalidJSONIsRejected(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		raw := rapid.SliceOfN(rapid.SampledFrom([]byte("aaaaaaaaaaaaaaaaaaaa\"\\\x00\x1f\x20\x7f\x80\xbf\xc2\xe2\x82\xac\xff")), 0, 90).Draw(r, "raw")
 		body := append(append([]byte(`{"model":"m","messages":[],"task":"`), raw...), `"}`...)

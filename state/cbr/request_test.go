@@ -77,7 +77,7 @@ func TestPhase(t *testing.T) {
 	}
 }
 
-func TestRequestTellsWhatTheBodyAsksFor(t *testing.T) {
+func TestRequestReportsWhatTheBodyAsksFor(t *testing.T) {
 	type asked struct{ stream, usage, skips bool }
 	for fields, want := range map[string]asked{
 		``:                {},
@@ -127,7 +127,7 @@ func TestPreviousResponseIsNamed(t *testing.T) {
 	}
 }
 
-// Engines' own endpoints may leave the model out; whoever resolves it says which it is.
+// Requests to an engine's native endpoints may omit the model. The resolver then supplies it.
 func TestAnEnginesOwnEndpointMayNameNoModel(t *testing.T) {
 	only := func(name string) (string, *Rules, error) { return "only" + name, nil, nil }
 	for ep, body := range map[Endpoint]string{
@@ -389,7 +389,7 @@ func TestInputsAreCounted(t *testing.T) {
 	}
 }
 
-func TestUnknownFieldsStandBehindTheLastMessage(t *testing.T) {
+func TestUnknownFieldsComeAfterTheLastMessage(t *testing.T) {
 	for _, ep := range []Endpoint{Chat, Completions, Responses, Messages} {
 		with := func(fields string) string {
 			body := chatWith(`,"prompt":"p","input":"i"` + fields)
@@ -406,7 +406,7 @@ func TestUnknownFieldsStandBehindTheLastMessage(t *testing.T) {
 	wantSame(t, Chat, chatWith(`,"b":1,"a":2`), chatWith(`,"a":2.0,"b":1e0`))
 }
 
-func TestRenderedFieldsStandBeforeTheMessages(t *testing.T) {
+func TestRenderedFieldsComeBeforeTheMessages(t *testing.T) {
 	for _, name := range strings.Fields(`tools functions function_call documents
 		chat_template chat_template_kwargs reasoning_effort reasoning add_generation_prompt continue_final_message add_special_tokens
 		truncate_prompt_tokens truncation_side media_io_kwargs mm_processor_kwargs cache_salt extra_key lora_path input_ids verbosity
@@ -463,7 +463,7 @@ func TestBillingHeaderIsLeftOut(t *testing.T) {
 	wantDifferent(t, Chat, withMessages(`{"role":"system","name":"`+a+`","content":"x"}`), withMessages(`{"role":"system","content":"x"}`))
 }
 
-// Codex gives each item an id, which no engine renders: a call is known by its call_id.
+// Codex gives each item an id, which no engine renders: a call is identified by its call_id.
 func TestBookkeepingOfItemsIsLeftOut(t *testing.T) {
 	input := func(item string) string {
 		return `{"model":"m","input":[{` + item + `},{"role":"user","content":"x"}]}`

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// The names are spelled out here once more, so that a slip in the list is seen.
+// The names are repeated here, so that a typo in the real list is caught.
 const leftOut = `temperature top_p top_k min_p typical_p n best_of use_beam_search early_stopping max_tokens
 	max_completion_tokens max_output_tokens min_tokens max_tool_calls stop stop_sequences stop_token_ids stop_regex no_stop_trim
 	include_stop_str_in_output ignore_eos bad_words allowed_token_ids seed presence_penalty frequency_penalty repetition_penalty
@@ -39,7 +39,7 @@ func TestGenerationAndTransportFieldsAreLeftOut(t *testing.T) {
 	}
 }
 
-func TestAllOtherFieldsAreIn(t *testing.T) {
+func TestAllOtherFieldsAreIncluded(t *testing.T) {
 	for _, name := range strings.Fields(takenIn) {
 		for _, ep := range everyEndpoint {
 			wantDifferent(t, ep, chatWith(""), chatWith(`,"`+name+`":"x"`))
@@ -64,7 +64,7 @@ func TestEnginesOwnNamesAreLeftOutAtTheirEndpointsOnly(t *testing.T) {
 	wantDifferent(t, OllamaGenerate, `{"model":"m","prompt":"x","system":"a"}`, `{"model":"m","prompt":"x","system":"b"}`)
 }
 
-func TestModelAndPromptAreIn(t *testing.T) {
+func TestModelAndPromptAreIncluded(t *testing.T) {
 	wantDifferent(t, Chat, `{"model":"a","messages":[]}`, `{"model":"b","messages":[]}`)
 	wantDifferent(t, Messages, `{"model":"a","messages":[]}`, `{"model":"a"}`)
 	wantDifferent(t, Completions, `{"model":"a","prompt":"x"}`, `{"model":"a","prompt":"y"}`)
@@ -73,12 +73,12 @@ func TestModelAndPromptAreIn(t *testing.T) {
 	wantDifferent(t, Messages, `{"model":"a","system":"x"}`, `{"model":"a","system":"y"}`)
 }
 
-func TestFieldsLeftOutAreInBelowTheTopLevel(t *testing.T) {
+func TestExcludedFieldsAreIncludedBelowTheTopLevel(t *testing.T) {
 	wantDifferent(t, Chat, withMessages(`{"role":"user","n":1}`), withMessages(`{"role":"user","n":2}`))
 	wantDifferent(t, Chat, chatWith(`,"tools":[{"user":"a"}]`), chatWith(`,"tools":[{"user":"b"}]`))
 }
 
-func TestTransferParametersAreInWhenTheyCarryThePrompt(t *testing.T) {
+func TestTransferParametersAreIncludedWhenTheyCarryThePrompt(t *testing.T) {
 	with := func(value string) string { return chatWith(`,"kv_transfer_params":` + value) }
 	wantDifferent(t, Chat, with(`{"prompt_token_ids":[1,2]}`), with(`{"prompt_token_ids":[1,3]}`))
 	wantDifferent(t, Chat, with(`{"a":{"b":[]},"prompt_token_ids":[1]}`), chatWith(""))
@@ -89,7 +89,7 @@ func TestTransferParametersAreInWhenTheyCarryThePrompt(t *testing.T) {
 	wantSame(t, Chat, with(`[{"prompt_token_ids":[1]}]`), chatWith(""))
 }
 
-func TestOutputLimitsAreInWhenThePromptIsCutByThem(t *testing.T) {
+func TestOutputLimitsAreIncludedWhenTheyTruncateThePrompt(t *testing.T) {
 	for _, name := range []string{"max_tokens", "max_completion_tokens"} {
 		with := func(cut, limit string) string {
 			return chatWith(`,"` + name + `":` + limit + `,"truncate_prompt_tokens":` + cut)
@@ -134,7 +134,7 @@ func TestOperatorsListOverridesTheExceptions(t *testing.T) {
 	}
 }
 
-func TestCompileNamesEveryFault(t *testing.T) {
+func TestCompileReportsEveryError(t *testing.T) {
 	_, err := Compile(Options{
 		Out:    []string{"", "a*b", "model", "mess*", "*", "pro*"},
 		In:     []string{"", "tools", "*x"},

@@ -6,12 +6,12 @@ import (
 	"testing"
 )
 
-func TestWhiteSpaceMeansNothing(t *testing.T) {
+func TestWhiteSpaceIsIgnored(t *testing.T) {
 	wantSame(t, Chat, chatWith(`,"tools":[{"a":[1,{}]}]`), strings.NewReplacer(
 		"{", " {\n", "}", "\t} ", "[", "\r\n[ ", "]", " ]\n", ",", " , ", ":", "\n:\t").Replace(chatWith(`,"tools":[{"a":[1,{}]}]`)))
 }
 
-func TestStringEscapesMeanNothingAtAnyDepth(t *testing.T) {
+func TestStringEscapesAreNormalizedAtAnyDepth(t *testing.T) {
 	for plain, escaped := range map[string]string{
 		`a`: `\u0061`, `/`: `\/`, `é`: `\u00e9`, `€`: `\u20AC`, `😀`: `\ud83d\uDE00`, `\n`: `\u000a`, `\"`: `\u0022`, `\\`: `\u005C`,
 		`\b\f\r\t`: `\u0008\u000c\u000d\u0009`,
@@ -38,7 +38,7 @@ func TestTextOfEveryLengthIsCopiedWhole(t *testing.T) {
 	}
 }
 
-func TestNumberSpellingMeansNothingInFixedModels(t *testing.T) {
+func TestNumberFormatIsNormalizedInKnownSchemas(t *testing.T) {
 	seen := map[string]bool{}
 	for _, class := range [][]string{
 		{"1", "1.0", "1e0", "10e-1", "0.1e1", "1E+0", "1.000", "0.0001e4", "1e-0"},
@@ -71,7 +71,7 @@ func TestNumberSpellingMeansNothingInFixedModels(t *testing.T) {
 	}
 }
 
-func TestBelowFixedModelsAllCountsAsWritten(t *testing.T) {
+func TestFreeFormJSONIsNotNormalized(t *testing.T) {
 	for _, pair := range [][2]string{
 		{`1`, `1.0`},
 		{`1`, `1e0`},
@@ -95,7 +95,7 @@ func TestBelowFixedModelsAllCountsAsWritten(t *testing.T) {
 	}
 }
 
-func TestNullIsAbsentInFixedModels(t *testing.T) {
+func TestNullEqualsAbsentInKnownSchemas(t *testing.T) {
 	wantSame(t, Chat, chatWith(""), chatWith(`,"tools":null,"x":null`))
 	wantSame(t, Chat, `{"model":"m"}`, `{"model":"m","messages":null}`)
 	wantSame(t, Completions, `{"model":"m"}`, `{"prompt":null,"model":"m"}`)
@@ -109,7 +109,7 @@ func TestNullIsAbsentInFixedModels(t *testing.T) {
 	wantDifferent(t, Chat, withMessages(userSays(`""`)), withMessages(userSays(`[]`)))
 }
 
-func TestFieldOrderMeansNothingInFixedModels(t *testing.T) {
+func TestFieldOrderIsIgnoredInKnownSchemas(t *testing.T) {
 	wantSame(t, Chat, `{"a":1,"model":"m","b":2,"messages":[]}`, `{"messages":[],"b":2,"model":"m","a":1}`)
 	wantSame(t, Chat, withMessages(`{"role":"tool","content":"x","tool_call_id":"1","name":"n"}`), withMessages(`{"name":"n","tool_call_id":"1","content":"x","role":"tool"}`))
 	wantSame(t, Chat, withMessages(userSays(`[{"type":"image_url","image_url":{"url":"u"},"uuid":"1"}]`)), withMessages(userSays(`[{"uuid":"1","image_url":{"url":"u"},"type":"image_url"}]`)))
@@ -134,7 +134,7 @@ func TestStringContentIsOneTextPart(t *testing.T) {
 	wantDifferent(t, Chat, `{"model":"m","system":`+text+`}`, `{"model":"m","system":`+list("text")+`}`)
 }
 
-func TestTextOfResponsesIsOneByAnyOfItsTypes(t *testing.T) {
+func TestAllTextPartTypesOfResponsesAreEquivalent(t *testing.T) {
 	input := func(role, content string) string {
 		return `{"model":"m","input":[{"role":"` + role + `","content":` + content + `}]}`
 	}
@@ -177,7 +177,7 @@ func TestLastOfDuplicateFieldsCounts(t *testing.T) {
 	wantSame(t, Chat, withMessages(userSays(`"b"`)), withMessages(`{"role":"system","content":"a","content":"b","role":"user"}`))
 	wantSame(t, Chat, withMessages(userSays(`"b"`)), withMessages(userSays(`[{"type":"x","type":"text","text":1,"text":"b"}]`)))
 	wantSame(t, Chat, withMessages(`{"role":"user"}`), withMessages(`{"role":"user","content":"a","content":null}`))
-	// As in a Python dictionary, a key keeps the position where it stood first.
+	// As in a Python dictionary, a key keeps the position of its first occurrence.
 	wantSame(t, Chat, chatWith(`,"tools":[{"a":3,"b":2}]`), chatWith(`,"tools":[{"a":1,"b":2,"a":3}]`))
 	wantDifferent(t, Chat, chatWith(`,"tools":[{"b":2,"a":3}]`), chatWith(`,"tools":[{"a":1,"b":2,"a":3}]`))
 	wantSame(t, Chat, chatWith(`,"tools":{"a":{"x":2},"b":null}`), chatWith(`,"tools":{"a":{"x":1},"b":{"a":1},"a":{"x":1,"x":2},"b":null}`))
@@ -210,7 +210,7 @@ func TestLoneSurrogatesAreKeptApart(t *testing.T) {
 	wantSame(t, Chat, withMessages(userSays(`"\uD800"`)), withMessages(userSays(`"\ud800"`)))
 }
 
-func TestCacheControlOfAPartMeansNothing(t *testing.T) {
+func TestCacheControlOfAPartIsIgnored(t *testing.T) {
 	const marked = `[{"type":"text","text":"a","cache_control":{"type":"ephemeral"}}]`
 	wantSame(t, Messages, withMessages(userSays(`"a"`)), withMessages(userSays(marked)))
 	wantSame(t, Messages, `{"model":"m","system":"a"}`, `{"model":"m","system":`+marked+`}`)

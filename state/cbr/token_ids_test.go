@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestRequestTellsOfTokenIDs(t *testing.T) {
+func TestRequestReportsTokenIDs(t *testing.T) {
 	for _, c := range []struct {
 		endpoint Endpoint
 		fields   string
@@ -38,7 +38,7 @@ func TestRequestTellsOfTokenIDs(t *testing.T) {
 	}
 }
 
-// A space before each comma keeps all ids from the quick path.
+// A space before each comma keeps all IDs off the fast path.
 func TestShortIDsAreEncodedLikeAnyNumber(t *testing.T) {
 	number := rapid.OneOf(
 		rapid.Map(rapid.IntRange(0, 200_000), strconv.Itoa),

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// Prompts are mostly zeros, so equal segments occur behind other prefixes, under other keys and
-// with other block sizes.
+// Prompts are mostly zeros, so equal segments occur after other prefixes, under other keys and with
+// other block sizes.
 func TestACacheChangesNoHash(t *testing.T) {
 	cache := NewCache()
 	var running sync.WaitGroup

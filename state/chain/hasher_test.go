@@ -161,8 +161,8 @@ func TestKeyThatIsNotThirtyTwoHexDigitsIsRefused(t *testing.T) {
 	}
 }
 
-// A node of another version has to derive the same key, or the cluster's block
-// map is worth nothing: the figures below never change.
+// A node of another version must derive the same key, or the cluster's block map is useless. The
+// values below must never change.
 func TestDerivedKeyIsStable(t *testing.T) {
 	if got, want := DeriveKey(DefaultClusterName), (Key{0x94176579046ae0cf, 0xc170ebfa5aa59b2a}); got != want {
 		t.Errorf("got {%#x, %#x}, want {%#x, %#x}", got.K0, got.K1, want.K0, want.K1)
@@ -185,7 +185,7 @@ func marksOf(pieces ...string) []Mark {
 	return h.Marks()
 }
 
-func TestMarkNamesAllThatWasWritten(t *testing.T) {
+func TestMarkHashesAllThatWasWritten(t *testing.T) {
 	short, long := marksOf("abc"), marksOf("a", "bc", "def")
 	if !slices.Contains(long, short[0]) {
 		t.Errorf("%v is not among %v", short, long)
@@ -220,8 +220,8 @@ func TestLastMarksAreKept(t *testing.T) {
 	}
 }
 
-// A mark must never be taken for a block: both are looked up in one map.
-func TestMarkIsNoBlocksName(t *testing.T) {
+// A mark must never equal a block hash, because both are looked up in one map.
+func TestMarkNeverEqualsABlockHash(t *testing.T) {
 	var part, whole Hasher
 	part.Reset(Key{1, 2}, 32)
 	part.Write([]byte("0123456789abcdef"))
@@ -237,7 +237,7 @@ func TestWriteMarkedEqualsWritesAndMarksInTurns(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	whole, inTurns := &Hasher{Cache: NewCache()}, new(Hasher)
 	for range 5000 {
-		size, text := 8*r.IntN(5), make([]byte, 1+r.IntN(1500)) // 0 is refused, and gives no blocks
+		size, text := 8*r.IntN(5), make([]byte, 1+r.IntN(1500)) // 0 is rejected, and gives no blocks
 		for i := range text {
 			text[i] = byte(r.Uint32())
 		}

@@ -59,7 +59,7 @@ func TestHashesAreAppended(t *testing.T) {
 	}
 }
 
-func TestHashNamesTheWholePrefix(t *testing.T) {
+func TestHashCoversTheWholePrefix(t *testing.T) {
 	for name := range algorithms {
 		c := mustNew(t, name, "0")
 		rapid.Check(t, func(t *rapid.T) {
@@ -78,12 +78,12 @@ func TestHashNamesTheWholePrefix(t *testing.T) {
 	}
 }
 
-func TestExtrasChangeWhatTheyConcern(t *testing.T) {
+func TestExtrasChangeHashesFromTheirBlockOn(t *testing.T) {
 	plain := Prompt{Tokens: tokens(64)}
 	for _, row := range []struct {
 		what  string
 		set   func(*Prompt)
-		first int // block that differs
+		first int // the first block that differs
 	}{
 		{"salt", func(p *Prompt) { p.Salt = "x" }, 0},
 		{"adapter", func(p *Prompt) { p.LoRA = "x" }, 0},
@@ -119,7 +119,7 @@ func TestChainServesManyGoroutines(t *testing.T) {
 	all.Wait()
 }
 
-// The race detector makes pools forget, so a few allocations are let through.
+// The race detector makes sync.Pool drop items, so a few allocations are allowed.
 func TestNothingIsAllocatedPerBlock(t *testing.T) {
 	p := &Prompt{
 		Tokens: tokens(8192), LoRA: "adapter", LoRAPath: "/models/adapter", Salt: "tenant",

@@ -21,7 +21,7 @@ type goldenCase struct {
 	Algo      string      `json:"algo"`
 	Seed      string      `json:"seed"`
 	BlockSize int         `json:"block_size"`
-	Tokens    [][2]uint64 `json:"tokens"` // each from a first one to before another
+	Tokens    [][2]uint64 `json:"tokens"` // half-open ranges of token IDs
 	LoRA      string      `json:"lora"`
 	LoRAPath  string      `json:"lora_path"`
 	Salt      string      `json:"salt"`
@@ -75,7 +75,7 @@ func readJSON(t *testing.T, name string, into any) {
 	}
 }
 
-func TestDigestsAreThoseOfPythonsSerializers(t *testing.T) {
+func TestDigestsMatchPythonsSerializers(t *testing.T) {
 	var cases []goldenCase
 	readJSON(t, "golden.json", &cases)
 	for i := range cases {
@@ -86,7 +86,7 @@ func TestDigestsAreThoseOfPythonsSerializers(t *testing.T) {
 	}
 }
 
-func TestHashesAreThoseOfARealEngine(t *testing.T) {
+func TestHashesMatchARealEngine(t *testing.T) {
 	var cases []struct {
 		Algo      string   `json:"algo"`
 		Seed      string   `json:"seed"`
@@ -135,7 +135,7 @@ func TestChainBeginsWithTheHashOfTheSeed(t *testing.T) {
 	}
 }
 
-func TestHashedBytesAreTheEngines(t *testing.T) {
+func TestHashedBytesMatchTheEngine(t *testing.T) {
 	var want struct {
 		Seed     string `json:"cbor_of_none_seed_0"`
 		Salted   string `json:"cbor_first_block_seed0_T0_32_salt_abc"`
@@ -162,8 +162,8 @@ func TestHashedBytesAreTheEngines(t *testing.T) {
 	}
 }
 
-// The table of vLLM at about 0.27, when extras had no tags.
-func TestPlainHashesAreThoseOfEarlierEngines(t *testing.T) {
+// The values are from vLLM at about version 0.27, when extras had no tags.
+func TestPlainHashesMatchEarlierEngines(t *testing.T) {
 	for _, row := range []struct {
 		algo, seed             string
 		block1, block2, salted uint64
@@ -193,7 +193,7 @@ func TestPlainHashesAreThoseOfEarlierEngines(t *testing.T) {
 	}
 }
 
-func TestPickleIsPythons(t *testing.T) {
+func TestPickleMatchesPython(t *testing.T) {
 	longtest.SkipIfShort(t)
 	python, err := exec.LookPath("python3")
 	if err != nil {
@@ -261,8 +261,8 @@ func TestWireHashIsTheEndOfTheDigest(t *testing.T) {
 // DigestSize is the length of a digest in bytes.
 func (c *Chain) DigestSize() int { return c.size }
 
-// AppendDigests appends the whole digests of the prompt's full blocks one after
-// the other, as engines name blocks where VLLM_KV_EVENTS_USE_INT_BLOCK_HASHES=0.
+// AppendDigests appends the full digests of the prompt's complete blocks. Engines identify blocks
+// by these digests if VLLM_KV_EVENTS_USE_INT_BLOCK_HASHES=0.
 func (c *Chain) AppendDigests(dst []byte, p *Prompt, blockSize int) []byte {
 	c.each(p, blockSize, func(digest []byte) { dst = append(dst, digest...) })
 	return dst

@@ -14,10 +14,10 @@ import (
 type deployment struct {
 	dice  *rand.Rand
 	hosts []*host
-	files [][]string // of each host, as words for file
+	files [][]string // each host's file, as arguments for the function file
 	// commits are the files that were deployed so far.
 	commits [][]string
-	// works has what each key must do in the end.
+	// works says whether each key must work in the end.
 	works map[string]bool
 	// limits has the last value of each limit of the tenant main.
 	limits  map[string]int
@@ -32,7 +32,7 @@ func (d *deployment) newKey() string {
 	return key
 }
 
-// others returns the hosts that one reaches: all, or none in a partition.
+// others returns the hosts that host i reaches: all, or none in a partition.
 func (d *deployment) others(i int, isCutOff bool) []*host {
 	if isCutOff {
 		return nil
@@ -40,8 +40,8 @@ func (d *deployment) others(i int, isCutOff bool) []*host {
 	return slices.Delete(slices.Clone(d.hosts), i, i+1)
 }
 
-// install gives a host a file, in one of the ways that tools do. The model has no restorations, so a
-// running node gets no key back.
+// install gives a host a file, in one of the ways that tools do. The model has no restorations, so
+// a running node's file never gets a removed key back.
 func (d *deployment) install(i int, words []string) {
 	h, way := d.hosts[i], d.dice.IntN(4)
 	for _, word := range d.files[i] {
@@ -58,7 +58,7 @@ func (d *deployment) install(i int, words []string) {
 	switch {
 	case way == 0 && !isReturning:
 		h.edit(file(words...), peers...)
-	case way == 1: // the state is lost, once the peers have it
+	case way == 1: // the host loses its state, after the peers have received it
 		h.hear(d.others(i, false)...)
 		h.Settle(h.tick(), true)
 		h.hear(d.others(i, false)...)

@@ -44,12 +44,13 @@ func file(words ...string) *File {
 	return f
 }
 
-// join starts a node without state beside some peers.
+// join starts a node without state and connects it to the given peers.
 func join(clock *time.Time, name string, f *File, peers ...*host) *host {
 	return (&host{NewReplica(name, nil, ""), name, clock}).start(f, peers)
 }
 
-// restart starts a node from its state, with a file that was written just now unless it has a time.
+// restart restarts a node from its saved state. The file counts as just written, unless it has a
+// modification time.
 func (h *host) restart(f *File, peers ...*host) {
 	h.Replica = NewReplica(h.name, h.Since(0), h.LastFile())
 	h.start(f, peers)
@@ -71,7 +72,7 @@ func (h *host) edit(f *File, peers ...*host) {
 	h.hear(peers...)
 }
 
-// hear exchanges all entries with some peers, until all have the same.
+// hear exchanges all entries with some peers, until their digests match.
 func (h *host) hear(peers ...*host) {
 	for slices.ContainsFunc(peers, func(p *host) bool { return p.Digest() != h.Digest() }) {
 		for _, p := range peers {
@@ -168,7 +169,7 @@ func TestAStartAppliesWhatTheFileHasChanged(t *testing.T) {
 	}
 }
 
-func TestAClockThatWentBackMakesNoEditABackup(t *testing.T) {
+func TestEditIsNotMistakenForABackupAfterTheClockWentBack(t *testing.T) {
 	a := join(newClock(), "a", file("good", "leaked"))
 	*a.now = a.now.Add(-time.Hour)
 	a.restart(file("good"))
@@ -179,7 +180,7 @@ func TestANodeThatHasLostItsStateAsksItsPeersOnlyForItsOwnFile(t *testing.T) {
 	a, b := pair("good", "leaked", "team")
 	join(a.now, "c", file("good"), a, b).want(t, "good leaked team", "{[leaked team] [] []}")
 	b = join(a.now, "b", file("good", "team"))
-	b.restart(file("good", "team")) // it has yet to hear a peer
+	b.restart(file("good", "team")) // it has not heard from a peer yet
 	a.hear(b)
 	a.want(t, "good team", none)
 }
@@ -269,7 +270,7 @@ func TestAFaultyEntryCountsAsUnchanged(t *testing.T) {
 	a.wantTenant(t, "team", `"weight":3,"trusted":true`)
 }
 
-func TestANodeThatJoinsNeverOpensTheCluster(t *testing.T) {
+func TestJoiningNodeNeverEnablesAnonymousAccess(t *testing.T) {
 	for _, hasRunAlone := range []bool{false, true} {
 		clock := newClock()
 		var team *host
@@ -288,14 +289,14 @@ func TestANodeThatJoinsNeverOpensTheCluster(t *testing.T) {
 	}
 }
 
-func TestANodeThatJoinsDoesNotOpenAClusterOfTheLastRelease(t *testing.T) {
+func TestJoiningNodeDoesNotEnableAnonymousAccessInAClusterOfTheLastRelease(t *testing.T) {
 	a := join(newClock(), "a", file("good"), join(newClock(), "b", file("good")))
 	withoutFounder := slices.DeleteFunc(a.Since(0), func(e Entry) bool { return e.IsRevocation() })
 	earlier := &host{NewReplica("earlier", withoutFounder, ""), "earlier", a.now}
 	join(a.now, "team", file(Anonymous), earlier).want(t, "good", "{[good] [anonymous] []}")
 }
 
-func TestANodeThatJoinsLeavesAnOpenClusterOpen(t *testing.T) {
+func TestJoiningNodeKeepsExistingAnonymousAccess(t *testing.T) {
 	a := join(newClock(), "a", file(Anonymous))
 	join(a.now, "team", file(), a).want(t, Anonymous, "{[anonymous] [] []}")
 }

@@ -18,7 +18,7 @@ type feeder struct {
 	s    *Source
 	r    *rand.Rand
 	e    Stored
-	each int // blocks an event
+	each int // blocks per event
 }
 
 func newFeeder(s *Source, seed uint64, each int) *feeder {
@@ -114,7 +114,7 @@ func BenchmarkChurn(b *testing.B) {
 // fullSource is a source that removes its oldest blocks for new ones.
 type fullSource struct {
 	*feeder
-	held []uint64 // in the order of a ring
+	held []uint64 // a ring buffer
 	at   int
 }
 
@@ -128,7 +128,8 @@ func newFullSource(f *feeder, blocks int) *fullSource {
 	return full
 }
 
-// turn returns how many of the removed blocks were not known.
+// turn replaces the oldest blocks with new ones, and returns how many of the removed blocks were
+// unknown.
 func (f *fullSource) turn() (unknown int) {
 	oldest := f.held[f.at : f.at+f.each]
 	unknown = f.s.Remove(oldest, GPU)
@@ -175,7 +176,7 @@ func BenchmarkReset(b *testing.B) {
 	}
 }
 
-// BenchmarkMemory measures an entry.
+// BenchmarkMemory measures the memory per entry.
 func BenchmarkMemory(b *testing.B) {
 	for _, holders := range []int{1, 2, 100} {
 		b.Run(fmt.Sprintf("holders=%d", holders), func(b *testing.B) {
@@ -282,8 +283,7 @@ func BenchmarkKeys(b *testing.B) {
 	}
 }
 
-// BenchmarkLookupWhileFed tells how long lookups take while events come in at
-// 200,000 a second.
+// BenchmarkLookupWhileFed measures how long lookups take while events come in at 200,000 a second.
 func BenchmarkLookupWhileFed(b *testing.B) {
 	x, all := prompts(b, "all", 8<<10, 1<<20)
 	sources := openAll(b, x, 4)

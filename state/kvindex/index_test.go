@@ -13,8 +13,8 @@ import (
 	"kvca/state/enginehash"
 )
 
-// checkIndex fails unless all shards are sound: tables, and blocks with a head
-// first and no group twice or empty.
+// checkIndex checks the invariants of all shards: the tables are valid, each block starts with its
+// head entry, and no group is duplicated or empty.
 func checkIndex(t failer, x *Index) {
 	t.Helper()
 	owned := 0
@@ -69,8 +69,8 @@ func checkIndex(t failer, x *Index) {
 	}
 }
 
-// world is an index, its model, and a second index that is told what the watchers
-// of the first one are.
+// world has an index, its model, and a second index that receives the changes that the first one's
+// watchers report.
 type world struct {
 	x, copied *Index
 	m         model
@@ -134,8 +134,8 @@ func drawPrompt(t *rapid.T) *Prompt {
 	return p
 }
 
-// drawStored draws an event. A hash is mostly the same for the same block, as an
-// engine's is, and sometimes another.
+// drawStored draws an event. A block usually gets the same hash each time, as from an engine, but
+// sometimes a different one.
 func drawStored(t *rapid.T, m *modelSource) *Stored {
 	p := drawPrompt(t)
 	size := rapid.SampledFrom([]int{2, 2, 2, 2, 2, 3, 1}).Draw(t, "size")
@@ -238,7 +238,7 @@ func (w *world) check(t *rapid.T, r *Result) {
 		x.Lookup(p, r)
 		for s := range state.BackendNumber(8) {
 			got, ok := r.Of(s)
-			got.BlockSize = 0 // the model does not say
+			got.BlockSize = 0 // the model does not track it
 			match, heard := want[s]
 			if ok != heard || ok != x.HasLiveSource(s) || got != match {
 				t.Fatalf("slot %d: got %+v, %v, want %+v, %v of %+v", s, got, ok, match, heard, p)
@@ -247,10 +247,11 @@ func (w *world) check(t *rapid.T, r *Result) {
 	}
 }
 
-func TestIndexIsWhatItsModelIs(t *testing.T) {
+func TestIndexAgreesWithItsModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w, r := newWorld(t), Result{}
-		// Numbers begin a few before a group's end, so that there are more groups than one.
+		// Source numbers start just before the end of a group, so that the sources span several
+		// groups.
 		used := uint64(1)<<rapid.SampledFrom([]int{0, 30, groupSize - 3}).Draw(t, "used") - 1
 		w.x.ids.taken[0], w.copied.ids.taken[0] = used, used
 		for i := range rapid.IntRange(1, 30).Draw(t, "sources") {
@@ -287,8 +288,8 @@ func (w *world) checkStats(t failer) {
 	}
 }
 
-// checkPages compares what a source's pages say with what the copy's say, which
-// are taken another way.
+// checkPages compares a source's pages with its copy's. The source is paged by engine hash, and the
+// copy by key.
 func (w *world) checkPages(t failer) {
 	for i := range w.sources {
 		got, want := pages(w.sources[i]), pages(w.copies[i])
@@ -339,7 +340,7 @@ func (w *world) checkList(t failer) {
 	}
 }
 
-// What an engine calls its blocks is told apart by all 64 bits.
+// Engine hashes that differ in any of their 64 bits identify different blocks.
 func TestEngineHashesKeepAllTheirBits(t *testing.T) {
 	x, err := New(Config{Key: chain.Key{K0: 1, K1: 2}, MaxBytes: 64 << 20})
 	if err != nil {

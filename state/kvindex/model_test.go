@@ -6,8 +6,8 @@ import (
 	"kvca/state"
 )
 
-// model is an index as its documentation says, with names in place of hashes: a
-// block is called by all that it is the end of.
+// model implements the index as documented, with names in place of hashes. A block's name is the
+// whole prefix that ends with it.
 type model struct{ sources []*modelSource }
 
 type modelSource struct {
@@ -16,13 +16,13 @@ type modelSource struct {
 	blockSize int
 	known     map[uint64]*modelKnown
 	held      map[string]uint8
-	more      map[modelHolding]int // names beyond the first that stand for a block
+	more      map[modelHolding]int // the number of additional engine hashes that map to a block
 	orphans   int
 	unknown   int
 }
 
 type modelKnown struct {
-	name   string // empty: can't be indexed
+	name   string // empty if the block can't be indexed
 	copies [Tiers]int
 }
 
@@ -100,7 +100,7 @@ func (m *modelSource) store(e *Stored) error {
 				extra = e.Extras[i]
 			}
 			k.name = modelName(name, e.Tokens[i*e.BlockSize:(i+1)*e.BlockSize], extra)
-			for t, n := range k.copies { // it was known by name only
+			for t, n := range k.copies { // until now, only its hash was known
 				if Tier(t) != e.Tier && n > 0 {
 					m.hold(k, Tier(t))
 				}
@@ -124,7 +124,7 @@ func (m *modelSource) add(k *modelKnown, t Tier) {
 	case k.name == "":
 	case m.held[k.name]>>t&1 == 0:
 		m.held[k.name] |= 1 << t
-		k.copies[t] = 0 // what it had is forgotten
+		k.copies[t] = 0 // its earlier copies are forgotten
 	case k.copies[t] == 0:
 		m.more[modelHolding{k.name, t}]++
 	}
@@ -168,7 +168,7 @@ func (m *modelSource) set(name string, tiers uint8) {
 	}
 }
 
-// names are the blocks of a prompt.
+// names returns the names of a prompt's blocks.
 func (m *modelSource) names(p *Prompt) (names []string) {
 	if m.blockSize == 0 {
 		return nil

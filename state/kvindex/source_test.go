@@ -24,8 +24,8 @@ func open(t failer, x *Index, o Origin) *Source {
 	return s
 }
 
-// stored is a run of blocks of two tokens from the first token on, called by the
-// numbers given.
+// stored returns an event for a run of two-token blocks at the start of a prompt, with the given
+// hashes.
 func stored(hashes ...uint64) *Stored {
 	e := &Stored{Hashes: hashes, BlockSize: 2}
 	for i := range hashes {
@@ -43,7 +43,7 @@ func tokensOf(x *Index, p *Prompt, s state.BackendNumber) int {
 	return m.Tokens
 }
 
-func TestConfigNamesWhatIsWrong(t *testing.T) {
+func TestConfigReportsItsErrors(t *testing.T) {
 	if _, err := New(Config{MaxBytes: 5}); err == nil || !strings.Contains(err.Error(), "MaxBytes is 5") {
 		t.Error(err)
 	}
@@ -56,7 +56,7 @@ func TestConfigNamesWhatIsWrong(t *testing.T) {
 	}
 }
 
-func TestKeyIsHeldUntilTheLastOfItsNamesGoes(t *testing.T) {
+func TestKeyIsHeldUntilItsLastEngineHashIsRemoved(t *testing.T) {
 	x := newIndex(t, MinBytes)
 	s := open(t, x, Origin{})
 	for _, name := range []uint64{10, 20, 20} {
@@ -77,7 +77,7 @@ func TestKeyIsHeldUntilTheLastOfItsNamesGoes(t *testing.T) {
 	checkIndex(t, x)
 }
 
-func TestUnindexedBlocksAreKnownByName(t *testing.T) {
+func TestUnindexedBlocksAreTrackedByTheirHash(t *testing.T) {
 	x := newIndex(t, MinBytes)
 	s := open(t, x, Origin{})
 	s.Store(stored(1))
@@ -144,7 +144,7 @@ func TestEnginesOwnHashesAreMatched(t *testing.T) {
 	}
 }
 
-func TestNothingIsTakenAtTheBoundAndMemoryIsUsedAgain(t *testing.T) {
+func TestFullIndexRejectsBlocksAndReusesFreedMemory(t *testing.T) {
 	longtest.SkipIfShort(t)
 	longtest.SkipIfRaced(t)
 	for _, how := range []string{"reset", "close", "remove", "many"} {
@@ -185,7 +185,7 @@ func TestNothingIsTakenAtTheBoundAndMemoryIsUsedAgain(t *testing.T) {
 					}
 				case "remove":
 					s.Remove(all, GPU)
-				case "many": // sources whose numbers are dead before they hold much
+				case "many": // retire many source IDs that each hold little
 					for range 50 {
 						s.Reset()
 						s.Store(stored(1, 2))
@@ -197,7 +197,7 @@ func TestNothingIsTakenAtTheBoundAndMemoryIsUsedAgain(t *testing.T) {
 	}
 }
 
-func TestClosedSourceTakesNothing(t *testing.T) {
+func TestClosedSourceStoresNothing(t *testing.T) {
 	x := newIndex(t, MinBytes)
 	s := open(t, x, Origin{Backend: 3})
 	s.Store(stored(1, 2))
@@ -217,7 +217,7 @@ func TestClosedSourceTakesNothing(t *testing.T) {
 	}
 }
 
-func TestNumbersAreUsedAgain(t *testing.T) {
+func TestSourceIDsAreReused(t *testing.T) {
 	longtest.SkipIfShort(t)
 	x := newIndex(t, 8<<20)
 	sources := make([]*Source, MaxSources)
@@ -234,7 +234,7 @@ func TestNumbersAreUsedAgain(t *testing.T) {
 	last := sources[MaxSources-1]
 	last.SetLive(true)
 	p := promptOf(stored(1, 2))
-	for range 3 { // there is no other number to give it
+	for range 3 { // no other number is free, so Reset must reuse this one
 		if err := last.Store(stored(1, 2)); err != nil {
 			t.Fatal(err)
 		}
@@ -316,8 +316,8 @@ func TestCopyByPagesAndChanges(t *testing.T) {
 	checkIndex(t, copied)
 }
 
-// TestLookupsWhileEverythingChanges looks up what one source holds all the while,
-// and what others come and go with.
+// The test looks up blocks that one source holds throughout, and blocks that other sources add and
+// remove.
 func TestLookupsWhileEverythingChanges(t *testing.T) {
 	longtest.SkipIfShort(t)
 	x := newIndex(t, 4<<20)
@@ -432,8 +432,8 @@ func TestEnginesHashesStayApart(t *testing.T) {
 	}
 }
 
-// A holder that has to be told from those it was with takes an entry of its own. Where
-// there is no memory for that, it is forgotten, never believed to have more than it has.
+// A holder whose tiers come to differ from the rest of its group needs its own entry. If there is
+// no memory for that, the holder is forgotten. The index never overstates what it has.
 func TestHolderLeftInFewerTiersIsForgottenAtTheBound(t *testing.T) {
 	x := newIndex(t, MinBytes)
 	a, b, c := open(t, x, Origin{}), open(t, x, Origin{Backend: 1}), open(t, x, Origin{Backend: 2})
@@ -459,7 +459,7 @@ func TestHolderLeftInFewerTiersIsForgottenAtTheBound(t *testing.T) {
 	for i := uint64(1); fits(Stored{Hashes: []uint64{i}, HasParent: i > 1, Parent: i - 1, BlockSize: 1, Tokens: []uint32{uint32(i)}}); i++ {
 		all.Hashes, all.Tokens = append(all.Hashes, i), append(all.Tokens, uint32(i))
 	}
-	b.Remove([]uint64{uint64(len(all.Hashes)) + 1}, GPU) // what fitted in part
+	b.Remove([]uint64{uint64(len(all.Hashes)) + 1}, GPU) // remove the block that only partly fitted
 	b.Remove([]uint64{uint64(len(all.Hashes)) + 1}, CPU)
 	before := b.Stats()
 	if n := b.Remove(all.Hashes, GPU); n != 0 {
@@ -484,8 +484,8 @@ func TestHolderLeftInFewerTiersIsForgottenAtTheBound(t *testing.T) {
 	checkIndex(t, x)
 }
 
-// An engine that is gone sends no events, on whose way memory is given back otherwise.
-func TestTidyGivesBackWhatResetSourcesHeld(t *testing.T) {
+// Memory is normally reclaimed while events are applied, but an engine that is gone sends none.
+func TestTidyFreesTheMemoryOfResetSources(t *testing.T) {
 	x := newIndex(t, MinBytes)
 	s := open(t, x, Origin{Backend: 1})
 	for i := range uint32(1000) {
@@ -504,8 +504,8 @@ func TestTidyGivesBackWhatResetSourcesHeld(t *testing.T) {
 	}
 }
 
-// Pages go by the engine's hashes. A key that moves from a hash ahead of the cursor to one behind
-// it is on no page, so the watcher has to report it.
+// Pages are ordered by the engine's hashes. A key that moves from a hash ahead of the cursor to one
+// behind it is on no page, so the watcher has to report it.
 func TestKeyThatChangesItsHashDuringPagingIsReported(t *testing.T) {
 	x := newIndex(t, 16<<20)
 	s := open(t, x, Origin{})

@@ -11,8 +11,8 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// checkTable fails unless the entries lie in order, none before its home, with no
-// empty position between home and entry, and the figures are right.
+// checkTable checks that the entries are in order, that none is before its home position, that no
+// position between an entry and its home is empty, and that the counters are right.
 func checkTable(t failer, tab *table[uint64], want []moved[uint64]) {
 	t.Helper()
 	var got []moved[uint64]

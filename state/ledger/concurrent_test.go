@@ -8,8 +8,8 @@ import (
 	"kvca/state"
 )
 
-// Peers re-assert, ask, report and survey while this node routes. Whatever the
-// interleaving, this node's own come out even and each peer's last set counts.
+// Peers re-assert, ask, report and survey while this node routes. In any interleaving, this node's
+// own reservations balance out, and each peer's last set counts.
 func TestPeersAndOwnRequestsDoNotDisturbEachOther(t *testing.T) {
 	l := New()
 	var wg sync.WaitGroup

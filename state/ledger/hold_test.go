@@ -7,7 +7,7 @@ import (
 	"kvca/state"
 )
 
-func TestAdoptMakesTheHoldWhatItsHolderSays(t *testing.T) {
+func TestAdoptUpdatesAHoldToMatchItsHoldersReport(t *testing.T) {
 	l := New()
 	d := Held{ID: ID{1, 2}, Backend: 0, Novel: 70}
 	for _, step := range []struct {
@@ -60,7 +60,7 @@ func TestReplaceConcernsOneHolder(t *testing.T) {
 	}
 }
 
-func TestReplaceKeepsWhatMayBeOnItsWay(t *testing.T) {
+func TestReplaceKeepsPendingGrants(t *testing.T) {
 	l := New()
 	granted := grantTo(t, l, 1, 1, 0)
 	lost := grantTo(t, l, 1, 2, 0)

@@ -157,9 +157,9 @@ func TestConcurrentReservationsStayIndivisible(t *testing.T) {
 	}
 }
 
-// Messages about a few ids arrive lost, doubled and in any order: no total is
-// ever negative, each equals what the live holds add up to, and when the holder
-// has reported what it really holds (nothing), all are zero.
+// Messages about a few IDs are lost, duplicated and reordered. No total is ever negative, and each
+// equals the sum of the live holds. Once the holder has reported that it holds nothing, all totals
+// are zero.
 func TestTotalsSurviveLossDuplicationAndReordering(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		l := New()
@@ -197,7 +197,7 @@ func TestTotalsSurviveLossDuplicationAndReordering(t *testing.T) {
 	})
 }
 
-// check compares every sum with what it should be the sum of.
+// check recomputes every total from its parts, and compares the two.
 func check(t *rapid.T, l *Ledger) {
 	granted, reported, live := make([]Load, len(l.rows)), make([]Load, len(l.rows)), 0
 	for h, holder := range l.holders {
@@ -248,7 +248,7 @@ func checkRow(t *rapid.T, l *Ledger, s state.BackendNumber, granted, reported Lo
 	}
 }
 
-func TestReplaceTakesThePlaceOfWhatWasHeld(t *testing.T) {
+func TestReplaceOverwritesTheEarlierHolds(t *testing.T) {
 	l := New()
 	l.Reserve(order(1, 0))
 	l.Reserve(order(2, 0))
@@ -352,8 +352,8 @@ func TestSubtotalsAreAllThatThisNodeHolds(t *testing.T) {
 	}
 }
 
-// A peer that is reported all subtotals at any time, and every change, knows the
-// truth after the last changes.
+// A peer that receives all subtotals at any time, and every change, knows the true load after the
+// last change.
 func TestSubtotalsAndChangesAddUpToTheLoad(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		l, peer := New(), New()
@@ -373,7 +373,7 @@ func TestSubtotalsAndChangesAddUpToTheLoad(t *testing.T) {
 				l.Release(id)
 			case 3:
 				report(l.Changes(nil))
-			case 4: // a new link: what was reported before is void
+			case 4: // a new link invalidates the earlier reports
 				peer.Drop(1)
 				report(l.Subtotals(nil))
 			}
@@ -413,7 +413,7 @@ func TestChangeLogNamesEachBackendWhoseOccupancyChanges(t *testing.T) {
 	}
 }
 
-func TestChangeLogSaysWhenItHasLostTrack(t *testing.T) {
+func TestChangeLogReportsWhenItHasLostTrack(t *testing.T) {
 	l := New()
 	for i := range changeLogSize + 1 {
 		l.SetRole(state.BackendNumber(i%2), Owner)

@@ -16,10 +16,10 @@ const (
 	modelHolders = Holder(3) // peers 1 to 3
 )
 
-// Any calls in any order, for any holders and with ids that get mixed up between
-// them: each sum is always what it should be the sum of, nothing is negative, an
-// id counts at most once for its holder, and when all leases are over and this
-// node holds nothing, nothing is left.
+// The test makes arbitrary calls in any order, for any holders, with IDs that are mixed up between
+// holders. Each total always equals the sum of its parts, nothing is negative, and an ID counts at
+// most once for its holder. When all leases have expired and this node holds nothing, the ledger is
+// empty.
 func TestSumsSurviveAnyOrderOfCalls(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		l := New()
@@ -97,9 +97,9 @@ func callNames(calls map[string]func()) []string {
 	return names
 }
 
-// One owner and several holders, each with its own ledger, talk through a channel
-// that loses, doubles and reorders. In the end each holder reports its full set
-// once, and the owner's books are the union of the holders'.
+// One owner and several holders, each with its own ledger, talk through a channel that loses,
+// duplicates and reorders messages. In the end each holder reports its full set once, and the
+// owner's ledger must be the union of the holders'.
 func TestOwnerEndsWithTheUnionOfItsHoldersSets(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := newFleet(t)
@@ -141,7 +141,7 @@ type peer struct {
 	*fleet
 	h       Holder
 	ledger  *Ledger
-	ids     []ID // all it ever chose
+	ids     []ID // every ID that it has used
 	pending []ID // asked for, not yet answered
 }
 
@@ -179,14 +179,14 @@ func (c *fleet) step() {
 	}
 }
 
-// send puts a message into the channel: never, once or twice.
+// send puts zero, one or two copies of a message into the channel.
 func (c *fleet) send(message func()) {
 	for range rapid.SampledFrom([]int{1, 1, 1, 0, 2}).Draw(c.t, "copies") {
 		c.channel = append(c.channel, message)
 	}
 }
 
-// deliver lets any one of the messages arrive.
+// deliver delivers a random message.
 func (c *fleet) deliver() {
 	i := rapid.IntRange(0, len(c.channel)-1).Draw(c.t, "message")
 	message := c.channel[i]
@@ -225,7 +225,7 @@ func (p *peer) ask() {
 	})
 }
 
-// answered takes a grant for what it says, if it still waits for it.
+// answered applies a grant, if the peer is still waiting for it.
 func (p *peer) answered(id ID, s state.BackendNumber, others Load) {
 	if !p.stopWaiting(id) {
 		return
@@ -236,7 +236,7 @@ func (p *peer) answered(id ID, s state.BackendNumber, others Load) {
 	}
 }
 
-// decideAlone gives up waiting and reports the owner what it chose itself.
+// decideAlone stops waiting, chooses a backend locally, and reports that choice to the owner.
 func (p *peer) decideAlone(id ID) {
 	p.stopWaiting(id)
 	o := p.newOrder(id)
@@ -259,7 +259,7 @@ func (p *peer) prefilled(id ID) {
 	}
 }
 
-// release may come while the grant is still on its way: the client has left.
+// release may happen while the grant is still in flight, if the client has disconnected.
 func (p *peer) release(id ID) {
 	p.ledger.Release(id)
 	p.send(func() { p.owner.ReleaseFor(p.h, id) })
@@ -280,7 +280,7 @@ func (p *peer) reportChanges() {
 	})
 }
 
-// settle waits for nothing more and reports the owner all, without loss.
+// settle stops waiting for grants, and reports all holds to the owner without loss.
 func (p *peer) settle() {
 	p.pending = nil
 	p.owner.Replace(p.h, p.ledger.Holds(Self, nil, nil), nil)
@@ -297,7 +297,7 @@ func (p *peer) finish() {
 	p.settle()
 }
 
-// compare holds the owner's books against the holders' own.
+// compare checks the owner's ledger against the holders' own ledgers.
 func (c *fleet) compare() {
 	check(c.t, c.owner)
 	for _, p := range c.peers {

@@ -61,7 +61,7 @@ func TestReleaseKeepsNoOtherHolderFromBooking(t *testing.T) {
 	}
 }
 
-// The answer is where the request goes, so it is also where the load counts.
+// The request goes to the backend of the latest grant, so its load must count there.
 func TestReserveAgainElsewhereMovesTheHold(t *testing.T) {
 	l := New()
 	l.Reserve(order(1, 0))
@@ -74,7 +74,7 @@ func TestReserveAgainElsewhereMovesTheHold(t *testing.T) {
 	}
 }
 
-func TestWhereIsAskedOfOwnReservations(t *testing.T) {
+func TestBackendOfFindsOnlyOwnReservations(t *testing.T) {
 	l := New()
 	l.Reserve(order(1, 6))
 	id := grantTo(t, l, 1, 1, 5)
@@ -115,7 +115,7 @@ func TestHoldersTouchOnlyTheirOwn(t *testing.T) {
 	}
 }
 
-func TestPeersDoNotTakeThisNodesRoom(t *testing.T) {
+func TestPeersHoldsDoNotUseUpThisNodesLimit(t *testing.T) {
 	l := New()
 	l.forPeers = MaxHeld
 	if g, ok := l.ReserveFor(1, peerOrder(1, 0), math.Inf(1)); !ok || g.Booked {

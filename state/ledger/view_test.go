@@ -7,7 +7,7 @@ import (
 	"kvca/state"
 )
 
-// peerOrder is an order for one slot, distinct from the orders from order.
+// peerOrder returns an order for one backend, with an ID that the function order never uses.
 func peerOrder(id uint64, s state.BackendNumber) *Order {
 	o := order(id, s)
 	o.ID[1] = 2
@@ -23,7 +23,7 @@ func grantTo(t *testing.T, l *Ledger, h Holder, id uint64, s state.BackendNumber
 	return o.ID
 }
 
-func TestRoleDecidesWhoseWordCountsForOthers(t *testing.T) {
+func TestRoleSelectsTheSourceOfOtherNodesLoad(t *testing.T) {
 	l := New()
 	l.Reserve(order(1, 3))
 	grantTo(t, l, 1, 1, 3)
@@ -80,7 +80,7 @@ func TestNoteLivesUntilTheSecondEpoch(t *testing.T) {
 	}
 }
 
-func TestOwnHoldsComeAndGoBesideANote(t *testing.T) {
+func TestOwnHoldsAddToTheOwnersNote(t *testing.T) {
 	l := New()
 	l.SetRole(0, Follower)
 	l.Note(0, Load{Novel: 10, Active: 2})
@@ -94,8 +94,8 @@ func TestOwnHoldsComeAndGoBesideANote(t *testing.T) {
 	}
 }
 
-// What an owner answers leaves out what the asking node holds, which it knows
-// better itself: granted to it here, reported by it, or both.
+// An owner's reply excludes the asking node's own holds, because that node knows them better. It
+// does not matter whether the owner granted them, the node reported them, or both.
 func TestOthersLeaveOutTheAskingNode(t *testing.T) {
 	l := New()
 	l.Reserve(order(1, 0))

@@ -50,7 +50,7 @@ func TestChangeIsLocatedInEveryAPI(t *testing.T) {
 	}
 }
 
-func TestOtherRequestsAreNoChange(t *testing.T) {
+func TestUnrelatedRequestsAreNotReportedAsAChange(t *testing.T) {
 	for name, turns := range map[string][][2]string{
 		"a clean conversation": {{"a", firstTurn}, {"a", secondTurn}},
 		"two that open alike":  {{"a", firstTurn}, {"b", firstTurn}, {"a", secondTurn}},
@@ -65,7 +65,7 @@ func TestOtherRequestsAreNoChange(t *testing.T) {
 	}
 }
 
-// randomText returns so many letters that only this seed gives.
+// randomText returns n random letters, determined by the seed.
 func randomText(seed uint64, n int) string {
 	r, text := rand.New(rand.NewPCG(seed, 1)), make([]byte, n)
 	for i := range text {
@@ -76,7 +76,7 @@ func randomText(seed uint64, n int) string {
 
 const systemForm = `"messages":[{"role":"system","content":"%s"},%s]`
 
-func TestOnlyRepeatedTextIsLost(t *testing.T) {
+func TestOnlyRepeatedTextCountsAsLost(t *testing.T) {
 	rules, documents, others := randomText(1, 4000), randomText(2, 8000), randomText(3, 9000)
 	for name, c := range map[string]struct {
 		before, after  string

@@ -30,7 +30,7 @@ func TestNewOwnerStartsEmptyAndFills(t *testing.T) {
 	}
 }
 
-func TestNewOwnerGivesFewSlotsUntilAllHaveTold(t *testing.T) {
+func TestNewOwnerGrantsFewSlotsUntilAllNodesHaveReported(t *testing.T) {
 	for permits, few := range map[int]int{4: 1, 160: 10} {
 		o, l := NewOwner(0), Limit{Concurrent: permits}
 		ask := func(seq uint64, held int) int {
@@ -59,14 +59,14 @@ func TestNewOwnerGivesFewSlotsUntilAllHaveTold(t *testing.T) {
 	}
 }
 
-// Reports and answers cross; what the owner believes is what the holder has when all
-// has come.
-func TestClaimsAreWhatHoldersHave(t *testing.T) {
+// Reports and replies cross in flight. Once all have arrived, the owner's record matches what the
+// holder has.
+func TestOwnersClaimsMatchWhatHoldersHave(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		o, h, l := NewOwner(0), &NodeShare{}, Limit{Concurrent: 5}
 		o.FinishLearning()
 		h.RecordDemand(0, l, 1)
-		var there, back []func() // messages under way, in order
+		var there, back []func() // messages in flight, in order
 		now := time.Duration(0)
 		deliver := func(q *[]func()) {
 			if len(*q) > 0 {
@@ -148,7 +148,7 @@ func TestWhatAnotherOwnerGaveIsUsedUpAndNotGivenBack(t *testing.T) {
 	}
 }
 
-func TestOwnerGoesByItsOwnLimit(t *testing.T) {
+func TestOwnerPrefersItsOwnLimit(t *testing.T) {
 	o := NewOwner(0)
 	now := time.Hour
 	ask := func(holder uint8, limit float64) float64 {
@@ -193,7 +193,7 @@ func TestSharesAddUpToTheLimit(t *testing.T) {
 	}
 }
 
-func TestBookOfALoneNodeStartsFull(t *testing.T) {
+func TestLocalLimiterStartsFull(t *testing.T) {
 	var b LocalLimiter
 	l := Limit{Requests: 10, Burst: 2 * time.Second}
 	b.Fill(0, l)
@@ -213,7 +213,7 @@ func TestBookOfALoneNodeStartsFull(t *testing.T) {
 	}
 }
 
-func TestRefundIsNoNegativeUse(t *testing.T) {
+func TestRefundDoesNotCountAsNegativeUse(t *testing.T) {
 	var h NodeShare
 	h.RecordDemand(time.Hour, Limit{Tokens: 2000}, 1)
 	h.Settle(time.Hour, -500)

@@ -36,7 +36,7 @@ func TestRequestsOfAllNodesAreWithinFivePercent(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			s := newSim(1, 8, Limit{Requests: c.limit})
 			s.share(c.demand, c.parts...)
-			s.run(2 * time.Second) // what was saved up is used up
+			s.run(2 * time.Second) // let the initial burst be used up
 			s.reset()
 			s.run(c.span)
 			asks := 0
@@ -69,7 +69,7 @@ func TestLoadThatMovesIsWithinFivePercent(t *testing.T) {
 	}
 }
 
-// Below the limit nobody is refused for want of what lies unused elsewhere.
+// Below the limit, no request is rejected because its allowance sits unused on another node.
 func TestDemandBelowTheLimitIsAdmitted(t *testing.T) {
 	for _, parts := range [][]float64{evenly, onOne, mostlyOne} {
 		s := newSim(3, 8, Limit{Requests: 1000, Tokens: 100_000, Concurrent: 400})
@@ -120,7 +120,7 @@ func TestSlotsAreNeverExceededAndAreUsed(t *testing.T) {
 
 func TestTokensAreWithinFivePercent(t *testing.T) {
 	for _, parts := range [][]float64{evenly, onOne, onOwner, mostlyOne} {
-		for _, wrong := range []float64{1, 0.3, 2} { // what is used, of what was estimated
+		for _, wrong := range []float64{1, 0.3, 2} { // the ratio of used to estimated tokens
 			s := newSim(5, 8, Limit{Tokens: 100_000})
 			s.cost = func() (int64, int64) {
 				actual := 200 + s.rng.Float64()*1800
@@ -138,7 +138,7 @@ func TestTokensAreWithinFivePercent(t *testing.T) {
 	}
 }
 
-// The owner's own node asks first, always, and must not get all.
+// The owner's own node always asks first, and must not get everything.
 func TestNoNodeIsStarved(t *testing.T) {
 	for _, limit := range []Limit{{Requests: 4}, {Requests: 50}, {Requests: 2000}, {Concurrent: 4}, {Tokens: 2000}} {
 		s := newSim(6, 8, limit)
@@ -182,7 +182,7 @@ func TestAWrongEstimateIsPaidBackInFull(t *testing.T) {
 	}
 }
 
-func TestWhatLiesUnusedGoesBack(t *testing.T) {
+func TestUnusedAllowanceReturnsToTheOwner(t *testing.T) {
 	s := newSim(8, 8, Limit{Requests: 1000, Tokens: 1e6, Concurrent: 100})
 	s.cost = func() (int64, int64) { return 500, 300 }
 	s.service = 100 * time.Millisecond
@@ -200,9 +200,9 @@ func TestWhatLiesUnusedGoesBack(t *testing.T) {
 	}
 }
 
-// Whatever is asked, told, lost and dropped: no more is given than the bucket and the
-// limit allow, and claims are the claims of known holders.
-func TestOwnerGivesNoMoreThanThereIs(t *testing.T) {
+// For any sequence of requests, reports, lost messages and dropped holders, the owner grants no
+// more than the bucket and the limit allow, and keeps claims only for known holders.
+func TestOwnerNeverGrantsMoreThanTheLimit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		l := Limit{
 			Requests: rapid.Float64Range(0.1, 1e4).Draw(t, "requests"), Tokens: rapid.Float64Range(1, 1e6).Draw(t, "tokens"),
@@ -211,7 +211,7 @@ func TestOwnerGivesNoMoreThanThereIs(t *testing.T) {
 		o, now, began := NewOwner(0), time.Duration(0), time.Duration(0)
 		given, seqs := Amount{}, [4]uint64{}
 		held := [4]int{}
-		over := int64(0) // what needs have cost beyond what was there
+		over := int64(0) // the tokens by which requests have overdrawn the bucket
 		for range rapid.IntRange(1, 40).Draw(t, "steps") {
 			now += time.Duration(rapid.IntRange(0, 200).Draw(t, "ms")) * time.Millisecond
 			h := rapid.IntRange(0, 3).Draw(t, "holder")
@@ -246,8 +246,8 @@ func TestOwnerGivesNoMoreThanThereIs(t *testing.T) {
 	})
 }
 
-// What a peer says can be anything.
-func TestAnythingMayBeSaid(t *testing.T) {
+// A peer may send arbitrary values.
+func TestArbitraryValuesFromPeersAreHarmless(t *testing.T) {
 	amount := func(t *rapid.T) Amount {
 		return Amount{Requests: rapid.Int64().Draw(t, "requests"), Tokens: rapid.Int64().Draw(t, "tokens"), Slots: rapid.Int().Draw(t, "slots")}
 	}

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// sim is one key at many nodes, step by step. Node 0 is the owner. A message takes a
-// step, and a request that waits for an answer longer than patience is refused.
+// sim simulates one key on many nodes, step by step. Node 0 is the owner. A message takes one step,
+// and a request that waits for a reply for longer than patience is rejected.
 type sim struct {
 	rng     *rand.Rand
 	now     time.Duration
@@ -18,17 +18,17 @@ type sim struct {
 	cost    func() (estimate, actual int64)
 
 	admitted  []int
-	tokens    int64 // actual ones, of all that were admitted
+	tokens    int64 // the actual tokens of all admitted requests
 	inUse     int
 	mostInUse int
-	slotTime  time.Duration // requests under way, over time
+	slotTime  time.Duration // the total duration of the running requests
 }
 
 type simNode struct {
 	hold    NodeShare
 	pending []pending
 	ends    []ending
-	rate    float64 // of arrivals
+	rate    float64 // arrivals per second
 	next    float64 // arrivals that are due, less one
 	asks    int
 }
@@ -58,7 +58,7 @@ func newSim(seed uint64, nodes int, l Limit) *sim {
 	return s
 }
 
-// run plays for so long, with arrivals at the nodes' rates.
+// run simulates the given time, with arrivals at the nodes' rates.
 func (s *sim) run(span time.Duration) {
 	for end := s.now + span; s.now < end; {
 		s.now += step
@@ -177,7 +177,7 @@ func (s *sim) total() (n int) {
 	return n
 }
 
-// reset begins to count.
+// reset clears the counters.
 func (s *sim) reset() {
 	clear(s.admitted)
 	s.tokens, s.slotTime, s.mostInUse = 0, 0, 0

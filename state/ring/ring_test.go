@@ -66,8 +66,8 @@ func TestOwnershipIsEven(t *testing.T) {
 	}
 }
 
-// Whatever the members: order and repetition do not matter, Owner and Index
-// agree, and when a node comes only what it wins moves, about its share.
+// For any members, their order and duplicates don't matter, and Owner and Index agree. When a node
+// joins, only the backends that it takes over move, and they are about its share.
 func TestOnlyTheNewcomersBackendsMove(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		before := rapid.SliceOfNDistinct(rapid.StringN(1, 12, 40), 1, 20, rapid.ID).Draw(t, "nodes")

@@ -10,7 +10,8 @@ const (
 	testRefill = 30 * time.Second
 )
 
-// running returns a running place whose prompt has so many blocks of a group's text, and then so many of its own.
+// running returns the place of a running session. Its prompt has groupBlocks blocks that its group
+// shares, and then ownBlocks unique ones.
 func running(id, group uint64, groupBlocks, ownBlocks int) Place {
 	chain := make([]uint64, groupBlocks+ownBlocks)
 	for i := range chain {
@@ -25,7 +26,8 @@ func running(id, group uint64, groupBlocks, ownBlocks int) Place {
 	}
 }
 
-// teachPauses has a session come back 50 times after such a pause, and end. It returns the time at which it does.
+// teachPauses makes a session return 50 times after the given pause, and then end. It returns the
+// time at which the session ends.
 func teachPauses(table *Places, pause time.Duration) (now time.Duration) {
 	p := running(999, 0, 0, 64)
 	p.Keep = time.Hour
@@ -41,10 +43,10 @@ func teachPauses(table *Places, pause time.Duration) (now time.Duration) {
 	return now
 }
 
-func TestLongerPausesPayWhereMoreIsSaved(t *testing.T) {
+func TestAdmissionToleratesLongerPausesWhereItSavesMore(t *testing.T) {
 	for name, c := range map[string]struct {
 		pause   time.Duration
-		groups  uint64 // of 24 residents
+		groups  uint64 // the number of shared prefixes among 24 admitted sessions
 		waiters bool
 		pays    bool
 	}{
@@ -57,7 +59,7 @@ func TestLongerPausesPayWhereMoreIsSaved(t *testing.T) {
 		"very long pauses, groups waiting": {80 * time.Second, 4, true, false},
 	} {
 		var table Places
-		table.Record(running(500, 500, 0, 1)) // keeps what is known of the model
+		table.Record(running(500, 500, 0, 1)) // keeps the table's statistics for the model alive
 		now := teachPauses(&table, c.pause)
 		for id := range uint64(24) {
 			table.Record(running(1+id, 1+id%c.groups, 64, 8))

@@ -6,7 +6,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// promptOf returns a place whose prompt has the first shared blocks of one text, and then own blocks of another.
+// promptOf returns a place whose prompt starts with shared blocks of a common text, followed by own
+// blocks of a different text.
 func promptOf(id uint64, shared, own int) Place {
 	const blockSize = 512
 	chain := make([]uint64, shared+own)

@@ -83,7 +83,7 @@ func TestNextTurnFindsThePlaceThatItContinues(t *testing.T) {
 	} {
 		table.Record(p)
 	}
-	for bytes, want := range map[int64]uint64{100: 1, 101: 3} { // a prompt of equal length is a sibling's
+	for bytes, want := range map[int64]uint64{100: 1, 101: 3} { // a prompt of equal length is a sibling, not a follow-up
 		if got, _ := table.Previous(0, chain, bytes); got.ID != want {
 			t.Errorf("%d bytes continue place %d, want %d", bytes, got.ID, want)
 		}
@@ -93,10 +93,10 @@ func TestNextTurnFindsThePlaceThatItContinues(t *testing.T) {
 	}
 }
 
-func TestKeepCoversThePausesThatPay(t *testing.T) {
+func TestBestKeepCoversThePausesWorthWaitingFor(t *testing.T) {
 	const s = time.Second
 	for _, c := range []struct {
-		pauses      []time.Duration // a negative one does not end
+		pauses      []time.Duration // a negative pause never ends
 		refill      time.Duration
 		least, most time.Duration
 	}{

@@ -111,7 +111,7 @@ func TestCountSinceCountsOtherSessionsOfOneBackend(t *testing.T) {
 	}
 }
 
-func TestResidentsFadeInTheTimeThatIsAskedFor(t *testing.T) {
+func TestResidentsDecayOverTheGivenTime(t *testing.T) {
 	var table Table
 	const start = 100 * time.Hour
 	table.Record(Turn{Key: 1, Bytes: FullBytes, At: start})

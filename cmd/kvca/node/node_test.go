@@ -207,7 +207,7 @@ func TestErrorMentionsTheAddressInUse(t *testing.T) {
 	}
 }
 
-func TestNodeThatWasNotRunLeavesNothing(t *testing.T) {
+func TestNodeThatNeverRanLeaksNothing(t *testing.T) {
 	for _, gossip := range []string{"off", "127.0.0.1:0"} {
 		s := standaloneSettings(t, map[string][]string{"gossip": {gossip}, "link": {"127.0.0.1:0"}, "simulate": {"1"}})
 		n, err := New(s, slog.New(slog.DiscardHandler))

@@ -56,7 +56,7 @@ func TestEngineHealthChangeDoesNotRequeueRequests(t *testing.T) {
 	})
 }
 
-func TestStudyNodeThatAloneLacksAnEngineIdlesNoneAndStarvesNoClient(t *testing.T) {
+func TestStudyNodeCutOffFromAnEngineIdlesNoEngineAndStarvesNoClient(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	for name, distance := range map[string]int{"the scheduler": 0, "another node": 1} {
 		t.Run(name, func(t *testing.T) {

@@ -160,7 +160,7 @@ func TestRequestForAnUnknownModelIsFoundByThatName(t *testing.T) {
 	})
 }
 
-func TestRequestsThatWaitForOneLoadNameIt(t *testing.T) {
+func TestRequestsThatWaitForAModelLoadReportItAsTheirDelay(t *testing.T) {
 	inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
 		a := v.run(t, "a", v.serveOllama(t, "engine"))
 		time.Sleep(time.Second)
@@ -178,7 +178,7 @@ func TestRequestsThatWaitForOneLoadNameIt(t *testing.T) {
 
 // A request through the node a makes the engine swap models. The node b has not read the engine's
 // models since.
-func TestRequestBehindAPeersSwapNamesTheLoad(t *testing.T) {
+func TestRequestAfterAPeersModelSwapReportsTheLoadAsItsDelay(t *testing.T) {
 	inVirtualCluster(t, func(t *testing.T, v virtualCluster) {
 		settings := v.serveOllama(t, "engine")
 		v.run(t, "a", settings)

@@ -221,7 +221,7 @@ func TestRequestThatOverflowsOneServerGoesToAnotherKindAtOnce(t *testing.T) {
 	})
 }
 
-func TestStudySlotsWithContextsOfTheirOwnAreNotGuardedForLong(t *testing.T) {
+func TestStudySlotsWithSeparateContextsAreNotGuardedForLong(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	for _, flag := range []string{"", "max_active: auto\n"} {
 		onOneNodeAndThree(t, func(f *operatedFleet, start func(string)) {

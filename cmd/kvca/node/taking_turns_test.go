@@ -90,7 +90,7 @@ func TestSessionAdmissionStartsUnderOverloadWithoutFlags(t *testing.T) {
 	}
 }
 
-func TestStudyOnlyAgentsThatWillWaitAreHeld(t *testing.T) {
+func TestStudyOnlyAgentsWithLongTimeoutsAreQueued(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	kinds := []struct {
 		tenant string // its line in the keys file
@@ -159,7 +159,7 @@ func TestStatusReportsActiveSessionAdmission(t *testing.T) {
 	})
 }
 
-func TestStudyStatusAdvisesHoldingWithItsCondition(t *testing.T) {
+func TestStudyStatusRecommendsSessionAdmissionWithItsCondition(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	for name, c := range map[string]struct {
 		change           func(*clientGroup)
@@ -190,7 +190,7 @@ func TestStudyStatusAdvisesHoldingWithItsCondition(t *testing.T) {
 
 // A framework around an SDK may disconnect after 120 s without a token. Without session admission,
 // the time to first token grows by about 3 s for each of these agents.
-func TestStudyUnsureAgentsGetTheirFirstTokenWithinTwoMinutes(t *testing.T) {
+func TestStudyAgentsWithUncertainTimeoutsGetAFirstTokenWithinTwoMinutes(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	for _, agents := range []int{10, 20, 30} {
 		inOperatedFleet(t, func(f *operatedFleet) {
@@ -215,7 +215,7 @@ func TestStudyUnsureAgentsGetTheirFirstTokenWithinTwoMinutes(t *testing.T) {
 	}
 }
 
-func TestStudyHeldTurnThatArrivesAgainAtAnyNodeIsServedWithItsCopy(t *testing.T) {
+func TestStudyQueuedTurnThatIsResentToAnyNodeIsServedWithItsCopy(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	for gap, wantHeld := range map[time.Duration]bool{20 * time.Second: false, time.Second: true} { // a client's retry, and an RL trainer's samples of one prompt
 		inOperatedFleet(t, func(f *operatedFleet) {
@@ -258,7 +258,7 @@ func TestTurnThatIsOnlyJustTooLongGetsItsStatusAtOnce(t *testing.T) {
 	})
 }
 
-func TestStudyQueueRefusesNoTurnThatAutoHasHeld(t *testing.T) {
+func TestStudyQueueRejectsNoTurnThatSessionAdmissionHasQueued(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	for _, settings := range []string{"queue_wait: 2s", "queue_wait: 10m\nqueue_size: 1"} {
 		inOperatedFleet(t, func(f *operatedFleet) {

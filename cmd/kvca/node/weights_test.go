@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// trainedEngine is a fake SGLang whose responses contain the version of its weights. It reports
-// that version nowhere else, except in the response to an update.
+// trainedEngine is a fake SGLang whose completions contain the version of its weights. It has no
+// endpoint that reports the version, so a node only learns it from an update.
 type trainedEngine struct {
 	mu           sync.Mutex
 	start        time.Time

@@ -147,7 +147,7 @@ func TestBackendAddedByCommandDoesNotReplaceLearnedBackends(t *testing.T) {
 	})
 }
 
-func TestNodesThatMissedAnEditTakeItFromOneThatHasNot(t *testing.T) {
+func TestNodeThatMissedAnEditLearnsItFromAPeer(t *testing.T) {
 	inWorld(t, 24, func(w *world) {
 		engines := w.engines("e1", "e2", "e3")
 		a := w.startReady("a", settings{"backend": engines[:2], "keys_file": w.keys("acme")})

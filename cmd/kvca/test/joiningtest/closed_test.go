@@ -62,7 +62,7 @@ func (g *gateway) wantClosed(reason ...string) {
 	g.w.wantIn("the reason of "+g.name, g.status().NotReady, reason...)
 }
 
-func TestNodesThatRestartBeforeTheirSourceStayClosed(t *testing.T) {
+func TestNodesThatRestartBeforeTheirSourceServeNoClient(t *testing.T) {
 	inWorld(t, 13, func(w *world) {
 		backends := w.engines("e1")
 		learns := settings{"backend": backends, "learn_settings": true}

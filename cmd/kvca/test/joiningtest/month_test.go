@@ -100,7 +100,7 @@ func (m *month) note(what ...any) {
 	m.history = append(m.history, fmt.Sprintf("%6.2f s %v", time.Since(m.began).Seconds(), what))
 }
 
-// writeFiles writes a machine's files, and returns its settings.
+// writeFiles returns a machine's settings, and writes the keys file if the machine is a source.
 func (m *month) writeFiles(one *machine) settings {
 	m.seeds = nil
 	for _, other := range m.machines() {
@@ -235,7 +235,8 @@ func rulesOf(g *gateway) string {
 	return fmt.Sprint(strings.Fields(strings.Join(learnedSettings.FindAllString(g.inForce().Settings, -1), " ")))
 }
 
-// settle ends the partition, starts all nodes, and checks the cluster after ten quiet seconds.
+// settle heals the partition, starts all nodes, and checks after ten quiet seconds that the joined
+// nodes have the same settings.
 func (m *month) settle() {
 	m.note("heal")
 	m.apart = nil
