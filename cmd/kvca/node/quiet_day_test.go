@@ -11,7 +11,7 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-var quietTime = flag.Duration("quiet-time", time.Hour, "the virtual time of TestStudyLightTrafficFillsTheBlockMapsAndStatusStaysHealthy, such as 24h")
+var quietTime = flag.Duration("quiet-time", time.Hour, "the virtual time of TestStudyQuietTrafficFillsTheMapsAndAllIsWell, such as 24h")
 
 func liveHeapMiB() float64 {
 	var m runtime.MemStats
@@ -23,7 +23,7 @@ func liveHeapMiB() float64 {
 // A conversation begins every 10 s, and sends its second turn to another node 15 minutes later. A
 // block map holds about 260 conversations. So it is full after 45 minutes, and from then on keeps
 // an unused conversation for about half an hour.
-func TestStudyLightTrafficFillsTheBlockMapsAndStatusStaysHealthy(t *testing.T) {
+func TestStudyQuietTrafficFillsTheMapsAndAllIsWell(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	const every, pause = 10 * time.Second, 15 * time.Minute
 	inOperatedFleet(t, func(f *operatedFleet) {
