@@ -18,8 +18,8 @@ import (
 // figures has the measurements of one phase of a run.
 type figures struct {
 	Phase string
-	// Output (in tokens), Scrapes and Probes are rates per engine and second. Cached is the share
-	// of the prompt tokens that were cached.
+	// These describe the engines. Output (in tokens), Scrapes and Probes are rates per engine and
+	// second. Cached is the share of the prompt tokens that were cached.
 	Output, Cached, Scrapes, Probes float64
 	// Loads has the clients' figures, by the name of the load.
 	Loads map[string]loadFigures
