@@ -11,7 +11,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-func TestAWholeChatLooksLikeACapturedOne(t *testing.T) {
+func TestNonStreamingChatMatchesACapturedResponse(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		s := started(t, ServerConfig{Model: "tiny-qwen3"})
 		golden := load(t, "07_nonstream_chat.json")
@@ -63,7 +63,7 @@ func TestPromptsComeInFourForms(t *testing.T) {
 	}
 }
 
-func TestACompletionContinuedHitsItsAnswer(t *testing.T) {
+func TestContinuedCompletionHitsTheCachedResponse(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		s := started(t, ServerConfig{})
 		prompt := words(39, 1) + "ab" // ends within a token
@@ -115,7 +115,7 @@ func TestStoredResponsesAreBounded(t *testing.T) {
 	}
 }
 
-// names lists the names of a stream's events, repetitions left out.
+// names lists the names of a stream's events, without consecutive repetitions.
 func names(list []sse) string {
 	var out []string
 	for _, ev := range list {
@@ -209,7 +209,7 @@ func TestAnthropicErrorsHaveTheirOwnShape(t *testing.T) {
 	})
 }
 
-func TestTokenizeIsWhatTheEngineCounts(t *testing.T) {
+func TestTokenizeAgreesWithTheUsageCount(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		s := started(t, ServerConfig{})
 		body := chatBody(user("some text, then more"))

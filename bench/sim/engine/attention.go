@@ -18,7 +18,7 @@ const (
 	SlidingWindow
 )
 
-// AttentionNames lists the names that AttentionNamed takes, for help texts and errors.
+// AttentionNames lists the names that AttentionNamed accepts, for help texts and errors.
 const AttentionNames = "full, linear or window"
 
 var attentionNames = []string{FullAttention: "full", LinearAttention: "linear", SlidingWindow: "window"}
@@ -41,11 +41,12 @@ func (a Attention) String() string {
 }
 
 const (
-	// defaultModelTokens is the longest prompt and answer together, unless the cache is smaller.
+	// defaultModelTokens is the maximum context length, unless the cache is smaller.
 	defaultModelTokens = 131_072
 	// linearGroups is the number of linear layers for each layer of full attention.
 	linearGroups = 3
-	// linearBlockTokens is vLLM's block for such a model. It enlarges its blocks until one holds a state.
+	// linearBlockTokens is vLLM's block size for linear attention. vLLM enlarges its blocks until
+	// one block holds a state.
 	linearBlockTokens = 512
 	// windowGroups is the number of layers with a window for each layer of full attention.
 	windowGroups = 5
@@ -53,19 +54,22 @@ const (
 	windowTokens = 1024
 	// stepsInFlight is how many steps vLLM has under way at once: it plans a step while the GPU computes the one before.
 	stepsInFlight = 2
-	// sglangStateRatio is SGLang's memory for states over that for full attention, --mamba-full-memory-ratio.
+	// sglangStateRatio is the ratio of SGLang's memory for linear states to its memory for full
+	// attention (--mamba-full-memory-ratio).
 	sglangStateRatio = 0.9
 	// minStateSlots lets eight requests run on an SGLang whose cache is far smaller than a real one.
 	minStateSlots = 8 * slotsPerRequest
 )
 
-// LinearStates are the sizes of a model's linear attention. Each member that is 0 takes the value that it names.
+// LinearStates holds the sizes for a model's linear attention. A field that is 0 takes its default.
 type LinearStates struct {
-	// BlockTokens is vLLM's block, which holds one state: 512.
+	// BlockTokens is vLLM's block size. One block holds one state. The default is 512.
 	BlockTokens int
-	// Groups is the number of blocks that one checkpoint takes in vLLM, up to 255: 3.
+	// Groups is the number of blocks that one checkpoint takes in vLLM, up to 255. The default is
+	// 3.
 	Groups int
-	// Slots is the size of SGLang's pool of states: what its default flags give.
+	// Slots is the size of SGLang's state pool. The default is the size that SGLang's default flags
+	// give.
 	Slots int
 	// PromptsOnly is Checkpoints.PromptsOnly.
 	PromptsOnly bool
@@ -73,11 +77,13 @@ type LinearStates struct {
 
 // Layout is how an engine arranges its cache for a model.
 type Layout struct {
-	// Profile is for New. Its KVTokens is the pool of blocks, of which vLLM's checkpoints take a part.
+	// Profile is the argument for New. Its KVTokens is the size of the whole block pool, including
+	// the part that vLLM's checkpoints use.
 	Profile Profile
 	// Checkpoints is for Engine.UseCheckpoints.
 	Checkpoints
-	// MaxModelLen is the length of the requests for which vLLM tells the size of its cache, in tokens.
+	// MaxModelLen is the request length, in tokens, that vLLM assumes when it reports its cache
+	// size.
 	MaxModelLen int
 }
 
@@ -132,13 +138,13 @@ func (l Layout) longestRequestBlocks() int {
 	return l.Profile.blocksFor(l.MaxModelLen) + l.reservedBlocks(l.Profile, l.MaxModelLen, stepsInFlight)
 }
 
-// concurrency is how many requests of MaxModelLen tokens the pool holds.
+// concurrency returns how many requests of MaxModelLen tokens fit in the pool.
 func (l Layout) concurrency() float64 {
 	return float64(l.PoolBlocks()) / float64(l.longestRequestBlocks())
 }
 
-// ToldTokens is the size of the GPU's cache as the engine logs it and tells it in its metrics. With checkpoints, it holds only for
-// requests of MaxModelLen tokens.
+// ToldTokens returns the GPU cache size that the engine reports in its log and metrics. With
+// checkpoints, it is accurate only for requests of MaxModelLen tokens.
 func (l Layout) ToldTokens() int {
 	if !l.sharesPool() {
 		return l.Profile.KVTokens
@@ -146,7 +152,8 @@ func (l Layout) ToldTokens() int {
 	return int(l.concurrency() * float64(l.MaxModelLen))
 }
 
-// ToldTierTokens is the size that the engine tells of a CPU tier of so many blocks. vLLM counts one checkpoint for MaxModelLen tokens.
+// ToldTierTokens returns the size that the engine reports for a CPU tier with the given number of
+// blocks. vLLM assumes one checkpoint per MaxModelLen tokens.
 func (l Layout) ToldTierTokens(blocks int) int {
 	if !l.sharesPool() {
 		return blocks * l.Profile.BlockTokens

@@ -18,8 +18,8 @@ type recordedRequest struct {
 	Events [][]any // type, group, kind, block size, hashes, tokens
 }
 
-// storedByGroup counts the blocks that vLLM has stored. Its last group is for full attention, which
-// is our first.
+// storedByGroup counts the blocks that vLLM stored in each cache group. Full attention is the last
+// group in vLLM and group 0 here.
 func (r *recordedRequest) storedByGroup(groups int) map[int]int {
 	stored := make(map[int]int)
 	for _, e := range r.Events {
@@ -42,7 +42,7 @@ func (r *recordedRequest) request(blockTokens int) Request {
 	return q
 }
 
-func TestCheckpointsHitAndStoreAsRecordedOfVLLM(t *testing.T) {
+func TestCheckpointHitsAndStoresMatchVLLMRecordings(t *testing.T) {
 	for name, c := range map[string]struct {
 		Checkpoints
 		blockTokens int
@@ -74,7 +74,8 @@ func TestCheckpointsHitAndStoreAsRecordedOfVLLM(t *testing.T) {
 	}
 }
 
-// Real vLLM with 200 such blocks kept none of the oldest of 48 chats of 1,200 tokens, and all of 8 chats of 11,000.
+// A real vLLM with 200 blocks of this size evicted all of the oldest of 48 chats of 1,200 tokens,
+// but kept all of 8 chats of 11,000 tokens.
 func TestCheckpointsFillTheCacheSoonerWithShortPrompts(t *testing.T) {
 	const blockTokens = 544
 	for _, c := range []struct{ chats, tokens, oldest int }{{48, 1200, 0}, {8, 11_000, 10_880}} {
@@ -90,7 +91,8 @@ func TestCheckpointsFillTheCacheSoonerWithShortPrompts(t *testing.T) {
 	}
 }
 
-// firstToken serves a prompt of whole blocks and one token more.
+// firstToken runs a prompt of the given blocks plus one token, and returns its cached blocks and
+// its time to first token.
 func firstToken(e *Engine, blocks []uint64) (cachedBlocks int, took time.Duration) {
 	began := e.clock
 	e.Submit(began, Request{ID: 1, Blocks: blocks, PromptTokens: len(blocks)*flat.BlockTokens + 1})
@@ -105,7 +107,7 @@ func TestSlotKeepsAPromptUntilAnotherOverwritesIt(t *testing.T) {
 		{1, 0, 2, 2},
 		{1, 10, 2, 10},
 		{1, 9, 2, 2},
-		{2, 100, 6, 6}, // a similar prompt is neither saved nor spared
+		{2, 100, 6, 6}, // a similar prompt overwrites the slot without saving it
 	} {
 		e := New(flat)
 		e.UseSlots(c.slots, c.savedBlocks)

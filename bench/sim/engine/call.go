@@ -14,21 +14,21 @@ import (
 	"kvca/state/ring"
 )
 
-// call is one request on its way through a handler.
+// call is the state of one HTTP request in its handler.
 type call struct {
 	s         *Server
 	w         http.ResponseWriter
 	r         *http.Request
-	fault     string // what is to go wrong once the answer has begun
+	fault     string // the fault to inject once the response has begun
 	anthropic bool
-	rank      *rank     // computes the answer; nil for endpoints that compute nothing
-	leg       leg       // nil for a plain request
-	legFault  string    // what is to go wrong with the blocks of a prefill leg
-	dropped   *apiError // what the scheduler is to refuse the request with
-	steering  steering  // the body's stream flag, rank and bootstrap room; only where SGLang is played
+	rank      *rank     // computes the response; nil for endpoints that compute nothing
+	leg       leg       // its half of a disaggregated request; nil for a plain request
+	legFault  string    // the fault to inject into a prefill leg's KV transfer
+	dropped   *apiError // the error with which the scheduler is to reject the request
+	steering  steering  // the body's stream flag, rank and bootstrap room; only for SGLang
 }
 
-// ServeHTTP answers as the engine's server would.
+// ServeHTTP responds as the real engine's server would.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if s.playsSGLang() {
 		if status := s.cfg.SGLang.checkKey(r); status != 0 {
@@ -73,7 +73,7 @@ func (s *Server) routes() *http.ServeMux {
 	return mux
 }
 
-// addVLLMRoutes adds what SGLang lacks, or has in another form.
+// addVLLMRoutes adds the routes that SGLang lacks or has in another form.
 func (s *Server) addVLLMRoutes(mux *http.ServeMux) {
 	for path, h := range map[string]func(*call) error{
 		"/v1/chat/completions/render": (*call).previewChat,
@@ -96,8 +96,8 @@ func (s *Server) addVLLMRoutes(mux *http.ServeMux) {
 	s.addPauseRoutes(mux)
 }
 
-// inference wraps an endpoint that does a model's work: these fail on demand, by the faults ordered for their kind, and need a
-// running engine.
+// inference wraps an endpoint that uses the model. Such an endpoint needs a running engine, and
+// fails with the faults that tests have set in f.
 func (s *Server) inference(f *faults, h func(*call) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		c := &call{s: s, w: w, r: r, anthropic: strings.HasPrefix(r.URL.Path, "/v1/messages")}
@@ -123,7 +123,8 @@ func (s *Server) inference(f *faults, h func(*call) error) http.HandlerFunc {
 				return
 			}
 		}
-		// The next ordered fault either ends the call here, delays it, or is noted in c.fault, c.legFault or c.dropped for later.
+		// The next injected fault either ends the call here, delays it, or is saved in c.fault,
+		// c.legFault or c.dropped for later.
 		if c.failFirst(f) {
 			return
 		}
@@ -131,7 +132,8 @@ func (s *Server) inference(f *faults, h func(*call) error) http.HandlerFunc {
 	}
 }
 
-// end turns a handler's error into an answer, where one can still be given. errEnded means that the handler has ended the answer itself.
+// end turns a handler's error into a response, if one can still be sent. errEnded means that the
+// handler has ended the response itself.
 func (c *call) end(err error) {
 	var api *apiError
 	switch {
@@ -142,7 +144,7 @@ func (c *call) end(err error) {
 	case errors.Is(err, errClientGone):
 		c.s.endings.aborted.Add(1)
 	default:
-		// The engine has died: the connection breaks, with or without a part of the answer.
+		// The engine has died, so break the connection, even in the middle of the response.
 		panic(http.ErrAbortHandler)
 	}
 }
@@ -173,7 +175,8 @@ func (c *call) answer(v any) error {
 
 var errTooLarge = &apiError{Status: http.StatusRequestEntityTooLarge, Kind: "BadRequestError", Message: "request body too large"}
 
-// readBody reads the body to its end, without which a server does not notice that the client leaves.
+// readBody reads the body to its end. Until then, net/http does not notice a client that
+// disconnects.
 func (c *call) readBody() ([]byte, error) {
 	if c.r.ContentLength > c.s.cfg.MaxBodyBytes {
 		c.w.Header().Set("Connection", "close")
@@ -202,7 +205,7 @@ func (c *call) decode(v any) error {
 	return nil
 }
 
-// model resolves the name that a request gives; none means the first.
+// model resolves the model name in a request. An empty name means the first model.
 func (c *call) model(name string) (string, error) {
 	known := c.s.models.names()
 	if (name == "" || name == "default" && c.s.playsSGLang()) && len(known) > 0 {
@@ -216,7 +219,8 @@ func (c *call) model(name string) (string, error) {
 	return "", notFound("model", "The model `%s` does not exist. Valid aliases: %s.", name, strings.Join(known, ", "))
 }
 
-// checkLength refuses what the context cannot hold, in the engine's words.
+// checkLength rejects a request that exceeds the context length, with the real engine's error
+// message.
 func (c *call) checkLength(prompt, maxTokens int) error {
 	limit := c.s.cfg.MaxModelLen
 	switch {
@@ -238,15 +242,15 @@ func (c *call) checkLength(prompt, maxTokens int) error {
 	return nil
 }
 
-// id invents an identifier that no other answer of this server has.
+// id generates a response ID that is unique on this server.
 func (c *call) id(prefix string) string {
 	n := ring.Mix(c.s.ids.Add(1) ^ c.s.cfg.Seed ^ uint64(c.s.born.UnixNano()))
 	return prefix + strconv.FormatUint(n, 16)
 }
 
-// answerID returns the id of an answer. vLLM takes it from X-Request-Id, or else from the body's
-// request_id. It knows the jobs by that id, and the jobs of a completion by the id and their
-// prompt's number.
+// answerID returns the ID of a response. vLLM takes it from X-Request-Id, or else from the body's
+// request_id. An abort finds the jobs by that ID, which for a completion is followed by the job's
+// index.
 func (c *call) answerID(prefix, inBody string, jobs []*job) string {
 	chosen := cmp.Or(c.r.Header.Get("X-Request-Id"), inBody)
 	if chosen == "" || c.s.playsSGLang() || c.s.cfg.LlamaCpp {
@@ -261,7 +265,8 @@ func (c *call) answerID(prefix, inBody string, jobs []*job) string {
 	return prefix + chosen
 }
 
-// vllmVersion is what /version says: 0.36 where the connector is one of that release.
+// vllmVersion returns the version for /version. It is 0.36 if the KV connector belongs to that
+// release.
 func (s *Server) vllmVersion() string {
 	if f := s.cfg.Transfer.Fabric; f != nil && f.cfg.Protocol == NIXLPush {
 		return "0.36.0"
@@ -271,7 +276,8 @@ func (s *Server) vllmVersion() string {
 
 func (c *call) created() int64 { return time.Now().Unix() }
 
-// complete waits for whole answers, which the caller then writes. If c.fault is set, it sends a cut-off body and returns an error.
+// complete waits for the full responses, which the caller then writes. If c.fault is set, it sends
+// a truncated body and returns an error.
 func (c *call) complete(jobs []*job) error {
 	if err := c.run(jobs, func() error { return nil }); err != nil {
 		return err
@@ -306,8 +312,9 @@ func scheduled(h func(*call) error) func(*call) error {
 	}
 }
 
-// run has the call's rank compute the jobs, once the engine is awake and not paused. It calls step whenever a job has got further, and
-// returns when all are done or at the first error. A job is `bad` if the engine has rejected it for lack of cache.
+// run computes the jobs on the call's rank, once the engine is awake and not paused. It calls step
+// whenever a job has made progress, and returns when all are done or at the first error. A job is
+// `bad` if the engine has rejected it for lack of cache.
 func (c *call) run(jobs []*job, step func() error) error {
 	if c.dropped != nil {
 		return c.dropped
@@ -352,11 +359,13 @@ func (s *Server) addSleepRoutes(mux *http.ServeMux) {
 	}))
 }
 
-// These headers tell a server what a gateway can't know of a request. Numbers are cut to the range from 0 to the model's length.
+// These headers let a test set properties of a request that a gateway cannot know. Numbers are
+// clamped to the range from 0 to the model's context length.
 const (
 	// OwnerHeader is the Request.Owner of a chat, a completion or an embedding. It counts only if ServerConfig.Owners has it.
 	OwnerHeader = "X-Sim-Owner"
-	// AnswerTokensHeader is after how many tokens a chat or a completion stops, unless max_tokens is lower.
+	// AnswerTokensHeader is the number of tokens after which a chat or a completion stops, unless
+	// max_tokens is lower.
 	AnswerTokensHeader = "X-Sim-Answer-Tokens"
 	// PictureTokensHeader is how many tokens a chat's pictures add at the end of its prompt.
 	PictureTokensHeader = "X-Sim-Picture-Tokens"
@@ -368,7 +377,8 @@ const (
 	BufferedTokensHeader = "X-Sim-Buffered-Tokens"
 	// HoldRoleHeader, with any value, sends a chat's role with its first visible token, as Ollama does.
 	HoldRoleHeader = "X-Sim-Hold-Role"
-	// DeferredMillisHeader is for how many milliseconds others pass a request, as while vLLM waits for its adapter or grammar.
+	// DeferredMillisHeader is how many milliseconds a request is deferred while others overtake it,
+	// as when vLLM waits for a LoRA adapter or a grammar.
 	DeferredMillisHeader = "X-Sim-Deferred-Millis"
 )
 
@@ -396,7 +406,8 @@ func (c *call) labelJobs(jobs []*job) {
 	}
 }
 
-// appendPicture adds n tokens. The text before them has the picture's address, so their blocks differ by picture.
+// appendPicture appends n image tokens. The preceding text has the image's URL, so different images
+// get different block hashes.
 func (t tokens) appendPicture(n int) tokens {
 	return t.appendText(strings.Repeat("<im>", n))
 }

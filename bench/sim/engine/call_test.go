@@ -27,7 +27,7 @@ func TestSleepingServerIsHealthyAndHoldsRequests(t *testing.T) {
 	})
 }
 
-func TestLongBodyIsRefusedUnread(t *testing.T) {
+func TestOversizedBodyIsRejectedWithoutReadingIt(t *testing.T) {
 	s, w, body := started(t, ServerConfig{MaxBodyBytes: 10}), newTimed(), strings.NewReader(`{"model":"sim"}`)
 	s.ServeHTTP(w, httptest.NewRequest(http.MethodPost, "/v1/chat/completions", body))
 	if w.Code != 413 || w.Header().Get("Connection") != "close" || int64(body.Len()) != body.Size() {
@@ -63,7 +63,7 @@ func TestResponseIsCreatedBeforePrefill(t *testing.T) {
 	})
 }
 
-func TestHeadersSetWhatAGatewayCannotKnow(t *testing.T) {
+func TestHeadersSetOwnerResponseLengthAndImageTokens(t *testing.T) {
 	for maxTokens, answer := range map[int]int{15: 15, 50: 25} {
 		simtest.Test(t, func(t *testing.T) {
 			s := started(t, ServerConfig{Profile: tenBlocks, Owners: []string{"a"}})

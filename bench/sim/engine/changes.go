@@ -8,11 +8,11 @@ import (
 type ChangeKind uint8
 
 const (
-	// Stored says that a run of blocks has content that can be hit.
+	// Stored means that a run of consecutive blocks has been cached.
 	Stored ChangeKind = iota + 1
-	// Removed says that blocks have lost theirs, because their memory was given to others.
+	// Removed means that blocks were evicted.
 	Removed
-	// Cleared says that all blocks have.
+	// Cleared means that all blocks were dropped.
 	Cleared
 	// OffloadStored says that one block was copied to the CPU tier (Engine.Offload).
 	OffloadStored
@@ -20,21 +20,23 @@ const (
 	OffloadRemoved
 )
 
-// Change is something that happened to what an engine has cached. A block that is hit, pinned or released does not change.
+// Change is a change to an engine's cache content. Hitting, pinning or releasing a block is not a
+// change.
 type Change struct {
 	Kind ChangeKind
-	// Group is 0 for the layers of full attention, and counts the groups of Checkpoints from 1.
-	// Their blocks are stored one by one.
+	// Group is 0 for the full-attention layers. The groups of Checkpoints are numbered from 1, and
+	// their blocks are stored one at a time.
 	Group int
-	// Hashes are, of Stored, the run's names, each the child of the one before; of Removed, the lost ones in the order in which
-	// they went. Cleared has none.
+	// Hashes are the affected blocks. For Stored, each block is the child of the previous one. For
+	// Removed, they are in eviction order. Cleared has none.
 	Hashes []uint64
-	// Parent names the block before a run that does not begin at the prompt's first token.
+	// Parent is the hash of the block before the run, unless the run begins at the prompt's first
+	// token.
 	Parent    uint64
 	HasParent bool
-	// First is the place of a run's first block in prompt and answer together, counted in blocks.
+	// First is the index of the run's first block in the whole sequence (prompt and response).
 	First int
-	// Ref is what came with the request that computed the run.
+	// Ref is the Request.Ref of the request that computed the run.
 	Ref any
 }
 
@@ -42,16 +44,16 @@ type Change struct {
 type journal struct {
 	tell    func(time.Duration, []Change)
 	changes []Change
-	last    *seq // whose run the last change is, if it is one
+	last    *seq // the request that the last change belongs to, if that change is a Stored run
 }
 
-// stored adds block i of s, to the run that it continues if it does.
+// stored records block i of s. It extends the last change if the block continues that run.
 func (j *journal) stored(s *seq, i, promptBlocks int) {
 	list, k := s.names(i, promptBlocks)
 	if j.last == s && k > 0 {
 		run := &j.changes[len(j.changes)-1]
 		if n := len(run.Hashes); run.First+n == i {
-			run.Hashes = run.Hashes[:n+1] // of the same list
+			run.Hashes = run.Hashes[:n+1] // Hashes is a subslice of list
 			return
 		}
 	}
@@ -62,7 +64,7 @@ func (j *journal) stored(s *seq, i, promptBlocks int) {
 	j.changes, j.last = append(j.changes, c), s
 }
 
-// storedState adds block i of s in a further group.
+// storedState records block i of s in a checkpoint group.
 func (j *journal) storedState(s *seq, i, promptBlocks int, group uint8) {
 	if j == nil {
 		return
@@ -88,7 +90,7 @@ func (j *journal) cleared() {
 	j.changes = append(j.changes, Change{Kind: Cleared})
 }
 
-// flush tells what a step that ended at that time has changed.
+// flush reports the changes of the step that ended at the given time.
 func (j *journal) flush(at time.Duration) {
 	if j == nil || len(j.changes) == 0 {
 		return

@@ -73,7 +73,7 @@ func (c *call) chat() error {
 	return c.answer(reply.whole())
 }
 
-// chatGeneration is what the request asks for, its prompt rendered.
+// chatGeneration converts a chat request into a generationRequest with a rendered prompt.
 func (c *call) chatGeneration(q *chatRequest) (generationRequest, error) {
 	w, err := c.generationRequest(q.sampling)
 	if err != nil {
@@ -104,7 +104,7 @@ func (c *call) chatJobs(q *chatRequest) ([]*job, string, error) {
 	return jobs, w.model, nil
 }
 
-// chatReply is an answer in the shape of chat completions.
+// chatReply is a response in the Chat Completions format.
 type chatReply struct {
 	id      string
 	created int64
@@ -173,14 +173,15 @@ func callsOf(j *job) (list []chatCall) {
 	return list
 }
 
-// head is what every chunk begins with.
+// head returns the JSON prefix that every chunk begins with.
 func head(id, object string, created int64, model string) string {
 	return `{"id":` + encode(id) + `,"object":"` + object + `","created":` + strconv.FormatInt(created, 10) +
 		`,"model":` + encode(model) + `,"choices":[`
 }
 
-// stream sends the answers as server-sent events. Each choice begins with a chunk that has only its role, after which the job is
-// `greeted`. A job is "silent" while a simulated parser holds its tokens back, as for hidden reasoning or a tool call.
+// stream sends the responses as server-sent events. Each choice begins with a chunk that has only
+// its role, after which the job is `greeted`. A job is "silent" while a simulated parser holds its
+// tokens back, as for hidden reasoning or a tool call.
 func (a *chatReply) stream(st *stream) error {
 	prefix := head(a.id, "chat.completion.chunk", a.created, a.model)
 	err := st.follow(a.jobs, func(j *job) {
@@ -225,7 +226,7 @@ func (a *chatReply) delta(st *stream, prefix string, j *job) {
 		j.freshIDs(a.q.ReturnTokenIDs), `}]`, a.running(j, j.produced), st.c.s.llamaCppTimings(j), `}`)
 }
 
-// running is the usage so far, in streams that want it with every chunk.
+// running returns the usage so far, for streams that request it in every chunk.
 func (a *chatReply) running(j *job, produced int) string {
 	if !a.q.continuousUsage() {
 		return ""

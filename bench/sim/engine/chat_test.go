@@ -27,7 +27,7 @@ func TestAFollowUpHitsPromptAndAnswer(t *testing.T) {
 		second := chatBody(m{"role": "system", "content": words(100, 1)}, user(words(50, 2)),
 			m{"role": "assistant", "content": answer}, user("go on"))
 		got = object(t, ask(t, s, "/v1/chat/completions", second))
-		// The last sampled token's keys are never computed, and only full blocks count.
+		// The KV cache of the last sampled token is never computed, and only full blocks count.
 		want := float64((prompt + 100 - 1) / 16 * 16)
 		if cached := dig(t, got, "usage", "prompt_tokens_details", "cached_tokens"); cached != want {
 			t.Errorf("%v tokens cached, want %v of %d + 100", cached, want, prompt)
@@ -54,7 +54,8 @@ func TestSaltAndModelSeparateCaches(t *testing.T) {
 	})
 }
 
-// shapes lists the members of each data event, in their order, nested ones included, without the values of text.
+// shape describes the structure of a JSON value: its sorted field names, including nested ones. It
+// does not descend into text, usage or token IDs.
 func shape(v any) string {
 	switch v := v.(type) {
 	case map[string]any:
@@ -91,7 +92,8 @@ func captured(t *testing.T, name string) []sse {
 	return events(t, strings.Join(data, "\n\n"))
 }
 
-// A stream has the events of a real one: first, some in the middle, the last with content, usage, end.
+// The first, middle and last content events, the usage and the end of a stream must match a real
+// engine's.
 func TestStreamsLookLikeCapturedOnes(t *testing.T) {
 	for _, c := range []struct {
 		file, path string
@@ -131,7 +133,7 @@ func compareEnds(t *testing.T, got, want []sse) {
 	}
 }
 
-func TestStreamedAndWholeAnswersAreTheSame(t *testing.T) {
+func TestStreamingAndNonStreamingResponsesAreEqual(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		s := started(t, ServerConfig{})
 		body := chatBody(user("tell me"))
@@ -270,7 +272,8 @@ func TestTokensAreFlushedOneByOneUnlessTheyFallDueTogether(t *testing.T) {
 			body := chatBody(user("hi"))
 			body["stream"], body["max_tokens"] = true, 200
 			w := ask(t, s, "/v1/chat/completions", body)
-			// Headers, 200 tokens of which the first has the greeting with it, and the end.
+			// One flush for the headers, 200 for the tokens (the first includes the role), and one
+			// for the end.
 			if w.flushes > most || speedup == 1 && w.flushes != most {
 				t.Errorf("speedup %v: %d flushes, want %d", speedup, w.flushes, most)
 			}

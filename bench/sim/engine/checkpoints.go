@@ -5,31 +5,36 @@ import (
 	"slices"
 )
 
-// Checkpoints describes the layers of a model that have linear attention or a sliding window. As in
-// vLLM 0.36, they form groups that take their blocks from the same pool as the layers of full
-// attention. A checkpoint is saved at a prompt's last whole block, and where the prompt parts from
-// a cached one. Linear layers also save one at the answer's last whole block. A hit ends at the
-// last place that all groups hold. Attention.InVLLM and Attention.InSGLang return the layouts of
-// common models.
+// Checkpoints describes a model's layers with linear attention or a sliding window. As in vLLM
+// 0.36, these layers form cache groups ("checkpoint groups") that allocate from the same block pool
+// as the full-attention layers. A checkpoint is their cached state at one position. It is saved at
+// a prompt's last full block, and where the prompt diverges from a cached one. Linear layers also
+// save one at the response's last full block. A hit ends at the last position that all groups have
+// cached. Attention.InVLLM and Attention.InSGLang return the layouts of common models.
 //
-// A junction is the place where a prompt parts from the cached blocks of full attention, if there is no checkpoint yet. For example,
-// the first two prompts behind one document compute all of it. The second one finds the junction at the document's end, and saves a
-// checkpoint there. The third one hits that. groupBlocks and slotPool have the rules of vLLM and SGLang.
+// A junction is the position where a prompt diverges from the cached full-attention blocks, if
+// there is no checkpoint there yet. For example, the first two prompts that begin with the same
+// document both compute all of it. The second one finds the junction at the document's end, and
+// saves a checkpoint there. The third one hits that checkpoint. groupBlocks describes vLLM's rules,
+// and slotPool SGLang's.
 type Checkpoints struct {
 	// Groups is the number of such groups, up to 255; 0 for full attention only.
 	Groups int
-	// Blocks is how many blocks each of them needs to go on: 1 for a linear state, or the length of the window.
+	// Blocks is how many blocks each group needs to resume from a position: 1 for a linear state,
+	// or the length of the window.
 	Blocks int
-	// StateSlots, unless it is 0, gives linear states a pool of so many slots, and the rules of SGLang 1.0.1. It needs one group
-	// of one block. A running request counts as five slots, so there must be at least five.
+	// StateSlots, if not 0, keeps linear states in a separate pool with that many slots, under the
+	// rules of SGLang 1.0.1. Groups and Blocks must then be 1. A running request counts as five
+	// slots, so there must be at least five.
 	StateSlots int
-	// PromptsOnly gives vLLM's linear layers the rules of 0.32: they save no checkpoint in an answer, and old turns' states are evicted
-	// like any other block.
+	// PromptsOnly makes linear layers follow vLLM 0.32: they save no checkpoint in a response, and
+	// old turns' states are evicted like any other block.
 	PromptsOnly bool
 }
 
-// UseCheckpoints gives the model such layers. It implies KeepCopies, since blocks that lack a checkpoint are computed again.
-// Call it before the first Submit, and not together with UseSlots.
+// UseCheckpoints gives the model the layers that c describes. It implies KeepCopies, since blocks
+// that lack a checkpoint are computed again. Call it before the first Submit, and not together with
+// UseSlots.
 func (e *Engine) UseCheckpoints(c Checkpoints) {
 	e.checkpoints = c
 	if c.Groups == 0 {
@@ -45,12 +50,13 @@ func (e *Engine) UseCheckpoints(c Checkpoints) {
 
 func (c Checkpoints) isLinear() bool { return c.Blocks == 1 }
 
-// sharesPool reports whether there are further groups that take blocks from the pool of full attention, as in vLLM.
+// sharesPool reports whether there are checkpoint groups that allocate from the full-attention
+// pool, as in vLLM.
 func (c Checkpoints) sharesPool() bool { return c.Groups > 0 && c.StateSlots == 0 }
 
-// inGroup returns the name under which a group caches a block. It is its own inverse: given that
-// name, it returns the block's hash. Group 0 is for full attention, whose names are the hashes. The
-// others are the "further groups".
+// inGroup returns the key under which a group caches a block. It is its own inverse: given that
+// key, it returns the block's hash. Group 0 is full attention, whose keys are the plain hashes. The
+// others are the checkpoint groups.
 func inGroup(hash uint64, group uint8) uint64 { return hash ^ uint64(group)*0x9e3779b97f4a7c15 }
 
 // statePool returns the pool that has the GPU's checkpoints.
@@ -61,7 +67,8 @@ func (e *Engine) statePool() *pool {
 	return e.pool
 }
 
-// lastCheckpoint returns how many blocks of a chain a hit can cover, given that full attention has them all. The checkpoints are in p.
+// lastCheckpoint returns how many blocks of a chain a hit can cover, assuming that all of them are
+// cached for full attention. It looks up the checkpoints in p.
 func (c Checkpoints) lastCheckpoint(p *pool, cached []uint64) int {
 	end := len(cached)
 	for at := end - 1; at >= max(end-c.Blocks, 0); at-- {
@@ -75,19 +82,21 @@ func (c Checkpoints) lastCheckpoint(p *pool, cached []uint64) int {
 	return end
 }
 
-// hit is what the caches have of a request that is about to run. All places count blocks from the prompt's start.
+// hit describes the cached prefix of a request that is about to run. All positions are in blocks
+// from the prompt's start.
 type hit struct {
 	onGPU    int // where the hit on the GPU ends
-	end      int // where it ends with the CPU tier
+	end      int // where the hit ends, including the CPU tier
 	junction int // 0 for none
 }
 
-// hitOf returns the hit of a chain, of which the GPU has so many leading blocks of full attention.
+// hitOf returns the hit for a chain. found is the number of its leading full-attention blocks on
+// the GPU.
 func (e *Engine) hitOf(chain []uint64, found int) hit {
 	h := hit{onGPU: e.checkpoints.lastCheckpoint(e.statePool(), chain[:found])}
 	h.end = h.onGPU
 	if found > h.onGPU {
-		h.junction = found // also if the tier has its checkpoint, which the GPU then caches again
+		h.junction = found // even if the CPU tier has that checkpoint, which the GPU then caches again
 	}
 	if e.offloaded == nil {
 		return h
@@ -128,30 +137,32 @@ func (e *Engine) saveLastState(s *seq) {
 	}
 }
 
-// groupBlocks are the blocks that a request holds in the further groups.
+// groupBlocks are the blocks that a request holds in the checkpoint groups.
 //
 // Those are the layers with linear attention or sliding windows, which share the pool with full
-// attention. Their rules come from vLLM 0.36 (v1/core/single_type_kv_cache_manager.py), and
-// `make cache-fidelity` compares the two caches. A request takes blocks step by step, and gives up
-// the blocks of the further groups that it has passed.
+// attention. Their rules come from vLLM 0.36 (v1/core/single_type_kv_cache_manager.py), and `make
+// cache-fidelity` compares the two caches. A request takes blocks step by step, and frees the
+// checkpoint groups' blocks once it has moved past them.
 //
-// For example, with linear attention and blocks of 512 tokens, a prompt of 1,300 tokens is computed in two steps. The first ends
-// at 1,024, and its state is cached as a checkpoint. The second takes another block in each group for the live state, and the
-// checkpoint becomes evictable. The answer takes a new block at 1,536 and at 2,048, and holds on to the one before. If it ends at
+// For example, with linear attention and blocks of 512 tokens, a prompt of 1,300 tokens is computed
+// in two steps. The first ends at 1,024, and its state is cached as a checkpoint. The second takes
+// another block in each group for the live state, and the checkpoint becomes evictable. The
+// response takes a new block at 1,536 and at 2,048, and holds on to the one before. If it ends at
 // 2,100, the state at 2,048 is cached too.
 //
-// A window's layers take a block for every block of a chunk, so a long prompt evicts several times its length. Only the windows
-// before checkpoints are cached. The other blocks are free memory once they are passed.
+// Sliding-window layers take a block for every block of a chunk, so a long prompt evicts several
+// times its length. Only the windows before checkpoints are cached. The other blocks are freed once
+// the window has moved past them.
 type groupBlocks struct {
-	positions []int   // in prompt and answer, counted in blocks and ascending
-	blocks    []int32 // for each place, one block of each group
-	// grownTo is the number of the request's tokens for which it has had blocks.
+	positions []int   // block indices in the sequence (prompt and response), ascending
+	blocks    []int32 // for each position, one block of each group
+	// grownTo is the number of the request's tokens for which blocks have been allocated.
 	grownTo int
 	// lastSaved is where its last checkpoint ends, in blocks; 0 if it has saved none.
 	lastSaved int
 }
 
-// end returns the place behind the last one.
+// end returns the position after the last held one.
 func (g *groupBlocks) end() int {
 	if len(g.positions) == 0 {
 		return 0
@@ -162,7 +173,8 @@ func (g *groupBlocks) end() int {
 // liveStates is how many states a request needs in each linear group: a step reads one, writes another, and may write a checkpoint on its way.
 const liveStates = 3
 
-// reservedBlocks is the most that a request of so many tokens holds in all further groups, with so many steps under way.
+// reservedBlocks returns the most blocks that a request of the given length holds in all checkpoint
+// groups, with the given number of steps in flight.
 func (c Checkpoints) reservedBlocks(p Profile, tokens, steps int) int {
 	switch {
 	case !c.sharesPool():
@@ -173,7 +185,8 @@ func (c Checkpoints) reservedBlocks(p Profile, tokens, steps int) int {
 	return c.Groups * (p.blocksFor(min(c.Blocks*p.BlockTokens-1+steps*p.MaxBatchedTokens, tokens)) + 1)
 }
 
-// firstLive returns the first place of the further groups that a request needs after so many tokens.
+// firstLive returns the first position in the checkpoint groups that a request still needs after
+// computing the given number of tokens.
 func (e *Engine) firstLive(computed int) int {
 	reach := 1
 	if !e.checkpoints.isLinear() {
@@ -182,7 +195,8 @@ func (e *Engine) firstLive(computed int) int {
 	return max(computed-reach, 0) / e.p.BlockTokens
 }
 
-// newPositions returns the range of places that a step up to so many tokens adds, if those before held are there.
+// newPositions returns the range of positions to allocate for a step that ends at the given token
+// count, if the positions before held are already allocated.
 func (e *Engine) newPositions(held, tokens int) (from, to int) {
 	to = e.p.blocksFor(tokens)
 	if e.checkpoints.isLinear() {
@@ -191,8 +205,8 @@ func (e *Engine) newPositions(held, tokens int) (from, to int) {
 	return min(held, to), to
 }
 
-// statesToAdmit is how many free blocks the further groups need for the first step of s. hit names the blocks of its hit on the GPU,
-// and the step begins behind so many computed tokens.
+// statesToAdmit returns how many free blocks the checkpoint groups need for the first step of s.
+// hit has the hashes of its GPU hit, and computed is the number of tokens before the step.
 func (e *Engine) statesToAdmit(s *seq, hit []uint64, computed int) (free int) {
 	if !e.checkpoints.sharesPool() {
 		return 0
@@ -210,7 +224,8 @@ func (e *Engine) statesToAdmit(s *seq, hit []uint64, computed int) (free int) {
 	return free + e.checkpoints.Groups*(loaded+to-from)
 }
 
-// holdStates gives s the checkpoint behind which it begins: it pins what the GPU has of it, and takes blocks for what is loaded.
+// holdStates gives s the checkpoint from which it resumes. It pins the blocks that are on the GPU,
+// and allocates blocks for the part that is loaded.
 func (e *Engine) holdStates(s *seq, hit []uint64) {
 	first := e.firstLive(s.computed)
 	for position := first; position < len(hit); position++ {
@@ -224,7 +239,7 @@ func (e *Engine) holdStates(s *seq, hit []uint64) {
 	e.takeStates(s, max(first, len(hit)), e.p.blocksFor(s.computed))
 }
 
-// takeStates takes a block of each further group for a range of places.
+// takeStates allocates one block per checkpoint group for each position in a range.
 func (e *Engine) takeStates(s *seq, from, to int) {
 	for position := from; position < to; position++ {
 		s.states.positions = append(s.states.positions, position)
@@ -234,9 +249,10 @@ func (e *Engine) takeStates(s *seq, from, to int) {
 	}
 }
 
-// growGroups gives s the blocks of all groups for a step that computes its tokens from `from` to `to`. It returns false, and takes
-// nothing, if too few are free. vLLM plans a step while the one before still runs, so s keeps what that step reads, which began at
-// `settled`. If blocks are short, it keeps only what this step reads.
+// growGroups allocates blocks in all groups for a step that computes the tokens of s from `from` to
+// `to`. It returns false, and allocates nothing, if too few are free. vLLM plans a step while the
+// previous one still runs, so s keeps the blocks that the previous step reads. That step began at
+// `settled`. If blocks are scarce, s keeps only those that the new step reads.
 func (e *Engine) growGroups(s *seq, settled, from, to int) bool {
 	if s.states.grownTo >= to {
 		return true
@@ -258,8 +274,9 @@ func (e *Engine) growGroups(s *seq, settled, from, to int) bool {
 	return true
 }
 
-// markGroups lists the steps in which growGroups has work, while s, at that index in the batch, decodes k tokens. They are the first
-// three of a block: one takes the block, and the next two may give up a linear state.
+// markGroups adds a mark for each step in which growGroups has work to do, while s decodes k
+// tokens. index is the position of s in the batch. These are the first three steps of each block:
+// the first allocates the block, and the next two may free a linear state.
 func (e *Engine) markGroups(index int, s *seq, k int) {
 	unit, from := e.p.BlockTokens, max(s.computed, s.states.grownTo)
 	for start := from / unit * unit; start < s.computed+k; start += unit {
@@ -269,19 +286,20 @@ func (e *Engine) markGroups(index int, s *seq, k int) {
 	}
 }
 
-// releasePassed gives up the blocks of the further groups that s does not need after so many tokens.
+// releasePassed frees the checkpoint groups' blocks that s no longer needs after computing the
+// given number of tokens.
 func (e *Engine) releasePassed(s *seq, computed int) {
 	first := e.firstLive(computed)
 	if position, ok := e.answerCheckpoint(s, computed); ok {
 		first = min(first, position)
 	}
-	if e.releaseBefore(s, first) && computed <= s.target { // an answer takes as many blocks as it gives up
+	if e.releaseBefore(s, first) && computed <= s.target { // decoding allocates as many blocks as it frees
 		e.stuck = false
 	}
 }
 
-// releaseBefore gives up the blocks of s before a place, group by group, and in each group the last one first. It reports whether
-// there were any.
+// releaseBefore frees the checkpoint groups' blocks of s before a position, group by group and last
+// block first. It reports whether it freed any.
 func (e *Engine) releaseBefore(s *seq, position int) bool {
 	n, _ := slices.BinarySearch(s.states.positions, position)
 	g, groups := &s.states, e.checkpoints.Groups
@@ -295,13 +313,14 @@ func (e *Engine) releaseBefore(s *seq, position int) bool {
 	return n > 0
 }
 
-// promptCheckpoints returns where s saves checkpoints, in blocks: at its junction, where the same prompt would go on, and where a
-// longer one would. The last two differ only for a prompt of whole blocks, whose last token must be computed again.
+// promptCheckpoints returns the block positions at which s saves checkpoints: its junction, where
+// an identical prompt would resume, and where a longer prompt would resume. The last two differ
+// only for a prompt that ends on a block boundary, because its last token must be computed again.
 func (e *Engine) promptCheckpoints(s *seq) [3]int {
 	return [3]int{s.hit.junction, (s.PromptTokens - 1) / e.p.BlockTokens, s.PromptTokens / e.p.BlockTokens}
 }
 
-// isInCheckpoint reports whether a place of s belongs to one of its promptCheckpoints.
+// isInCheckpoint reports whether a block position of s belongs to one of its promptCheckpoints.
 func (e *Engine) isInCheckpoint(s *seq, position int) bool {
 	for _, end := range e.promptCheckpoints(s) {
 		if end-e.checkpoints.Blocks <= position && position < end {
@@ -311,8 +330,9 @@ func (e *Engine) isInCheckpoint(s *seq, position int) bool {
 	return false
 }
 
-// answerCheckpoint returns the place of the last block that the answer of s has completed after so many tokens. It returns false if
-// there is none, and for windows, which save no checkpoint there.
+// answerCheckpoint returns the position of the last block that the response of s has filled after
+// the given number of computed tokens. It returns false if there is none, and for sliding windows,
+// which save no checkpoint there.
 func (e *Engine) answerCheckpoint(s *seq, computed int) (position int, ok bool) {
 	position = computed/e.p.BlockTokens - 1
 	return position, e.checkpoints.isLinear() && !e.checkpoints.PromptsOnly && position >= s.PromptTokens/e.p.BlockTokens
@@ -324,7 +344,7 @@ func (e *Engine) saveAnswerState(s *seq) {
 	}
 }
 
-// nameStates caches the blocks of the further groups at a place of s, if it holds them.
+// nameStates caches the checkpoint groups' blocks at a position of s, if s holds them.
 func (e *Engine) nameStates(s *seq, position int) {
 	promptBlocks, groups := s.PromptTokens/e.p.BlockTokens, e.checkpoints.Groups
 	hash, hasName := s.hash(position, promptBlocks)
@@ -346,15 +366,17 @@ func (e *Engine) nameStates(s *seq, position int) {
 	}
 }
 
-// turnEnd is what vLLM remembers of the last checkpoint of a finished request, to tell a conversation's old states from shared ones.
+// turnEnd is what vLLM remembers of the last checkpoint of a finished request, to distinguish a
+// conversation's old states from shared ones.
 type turnEnd struct {
-	isContinued bool   // one later request has gone on from it
-	hasPrevious bool   // its request went on from another turn's end
-	previous    uint64 // the name of that
+	isContinued bool   // one later request has resumed from it
+	hasPrevious bool   // its request resumed from the end of another turn
+	previous    uint64 // the block hash of that earlier turn's end
 }
 
-// demoteOldState is for a request with linear attention that has finished. If it is the third turn of a conversation or later, the
-// state from two turns ago is evicted before all other cached blocks. A junction, or a state from which two requests went on, is spared.
+// demoteOldState runs when a request with linear attention has finished. If the request is the
+// third turn of a conversation or later, the state from two turns ago is evicted before all other
+// cached blocks. A junction, or a state from which two requests resumed, is spared.
 func (e *Engine) demoteOldState(s *seq) {
 	if e.checkpoints.PromptsOnly {
 		return
@@ -382,7 +404,8 @@ func (e *Engine) demoteOldState(s *seq) {
 	}
 }
 
-// continueTurn notes that a request went on from the checkpoint of that name, and returns what to remember of the request's own end.
+// continueTurn records that a request resumed from the checkpoint with that hash, and returns the
+// record for the request's own last checkpoint.
 func (e *Engine) continueTurn(hash uint64) turnEnd {
 	last, ok := e.turns[hash]
 	if !ok || last.isContinued {
@@ -400,13 +423,16 @@ func (e *Engine) continueTurn(hash uint64) turnEnd {
 }
 
 const (
-	// runningSlots is what a running request holds: its live state, and two copies from which the last checkpoint is taken.
+	// runningSlots is the number of slots that a running request holds: its live state, and two
+	// copies from which the last checkpoint is taken.
 	runningSlots = 3
-	// slotsPerRequest adds the checkpoints that it hits and saves. SGLang runs no more requests than have so many.
+	// slotsPerRequest adds the checkpoints that a request hits and saves. SGLang limits its running
+	// requests so that each can have this many slots.
 	slotsPerRequest = runningSlots + 2
-	// promptStateTokens is the step in which SGLang can save a state within a prompt.
+	// promptStateTokens is the interval, in tokens, at which SGLang can save a state within a
+	// prompt.
 	promptStateTokens = 64
-	// answerStateTokens is that step within an answer, --mamba-track-interval.
+	// answerStateTokens is the same interval within a response (--mamba-track-interval).
 	answerStateTokens = 256
 )
 
@@ -415,25 +441,26 @@ const (
 // It follows SGLang 1.0.1, as read in srt/mem_cache/unified_cache/components/mamba.py. A request saves a checkpoint only at its
 // junction and at its end, and its blocks of full attention are cached only together with a checkpoint.
 //
-// For example, a prompt of 1,300 tokens gets an answer of 800. Nothing of it can be hit while it runs. Then the state at 2,048 is
-// cached, the last multiple of 256. A next turn that repeats the answer goes on from there. One that drops the answer's reasoning
-// hits nothing, and saves a checkpoint at the junction. Each new checkpoint frees the older ones of its conversation, unless
-// prompts part there.
+// For example, a prompt of 1,300 tokens gets a response of 800. None of it can be hit while it
+// runs. Afterwards the state at 2,048, the last multiple of 256, is cached. A next turn that
+// repeats the response resumes from there. A next turn that omits the response's reasoning hits
+// nothing, and saves a checkpoint at the junction. Each new checkpoint frees the older ones of its
+// conversation, except where prompts diverge.
 type slotPool struct {
 	*pool
-	isFork []bool // by slot: several prompts go on from its checkpoint
+	isFork []bool // per slot: several prompts resume from its checkpoint
 }
 
 // heldSlots are the slots of a running request.
 type heldSlots struct {
 	running []int32
-	// checkpoint has the one that it has hit or saved last, if there is one.
+	// checkpoint holds the slot of the checkpoint that the request last hit or saved, if any.
 	checkpoint []int32
 	// cachedBlocks is how many of its leading blocks of full attention are cached.
 	cachedBlocks int
 }
 
-// holdSlots gives s its slots. hit names the blocks of its hit on the GPU.
+// holdSlots allocates the slots of s. hit has the block hashes of its GPU hit.
 func (e *Engine) holdSlots(s *seq, hit []uint64) {
 	p := e.stateSlots
 	s.slots = heldSlots{cachedBlocks: len(hit)}
@@ -449,10 +476,11 @@ func (e *Engine) holdSlots(s *seq, hit []uint64) {
 	}
 }
 
-// roundDown returns the whole blocks in the last multiple of step within so many tokens.
+// roundDown rounds tokens down to a multiple of step, and returns the result in whole blocks.
 func (e *Engine) roundDown(tokens, step int) int { return tokens / step * step / e.p.BlockTokens }
 
-// saveEndSlot saves the last state that s has copied: in its answer, or else in its prompt. A request that is preempted saves none.
+// saveEndSlot saves the last state that s has copied: in its response, or else in its prompt. A
+// request that is preempted saves none.
 func (e *Engine) saveEndSlot(s *seq) {
 	if !s.isOver() {
 		return
@@ -461,7 +489,7 @@ func (e *Engine) saveEndSlot(s *seq) {
 	e.saveSlot(s, max(inPrompt, e.roundDown(s.computed, answerStateTokens)))
 }
 
-// saveSlot caches so many leading blocks of s, and its state behind them.
+// saveSlot caches the first end blocks of s, and its linear state at that position.
 func (e *Engine) saveSlot(s *seq, end int) {
 	if end <= s.slots.cachedBlocks {
 		return
@@ -498,7 +526,7 @@ func (e *Engine) shareBlock(s *seq, i int) {
 		s.held[i] = cached
 	}
 	e.cacheBlock(s, i)
-	if ok && e.p.TierAsVLLM { // SGLang's tier has answers too
+	if ok && e.p.TierAsVLLM { // SGLang offloads responses too
 		e.offload(hash, 0)
 	}
 }

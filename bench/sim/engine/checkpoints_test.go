@@ -15,19 +15,20 @@ func hybrid(l Layout) *Engine {
 	return e
 }
 
-// turn submits a request whose prompt and answer have the names of text.
+// turn submits a request whose prompt and response have the block hashes in text.
 func turn(e *Engine, text []uint64, prompt, answer int) {
 	n := prompt / e.p.BlockTokens
 	e.Submit(e.clock, Request{ID: uint64(len(e.live)), Blocks: text[:n], OutputBlocks: text[n:], PromptTokens: prompt, OutputTokens: answer})
 }
 
-// cachedOf serves such a request, and returns its cached tokens.
+// cachedOf runs a request as turn builds it, and returns its cached tokens.
 func cachedOf(e *Engine, text []uint64, prompt, answer int) int {
 	turn(e, text, prompt, answer)
 	return drain(e)[0].CachedTokens
 }
 
-// parted returns the names of a text that leaves another one after so many blocks.
+// parted returns a chain that shares the given number of leading blocks with text and then
+// diverges.
 func parted(text []uint64, blocks int, number uint64) []uint64 {
 	return slices.Concat(text[:blocks], chainOf(number, len(text))[blocks:])
 }
@@ -35,7 +36,7 @@ func parted(text []uint64, blocks int, number uint64) []uint64 {
 var roomy = Profile{KVTokens: 100_000, BlockTokens: 64}
 
 func TestCheckpointsAreWhereEachEngineSavesThem(t *testing.T) {
-	// The first turn has a prompt of 1,300 tokens and an answer of 1,100.
+	// The first turn has a prompt of 1,300 tokens and a response of 1,100.
 	for name, c := range map[string]struct {
 		Layout
 		followUp, withoutAnswer int
@@ -55,7 +56,7 @@ func TestCheckpointsAreWhereEachEngineSavesThem(t *testing.T) {
 	}
 }
 
-func TestThirdPromptHitsTheJunction(t *testing.T) {
+func TestThirdPromptHitsTheCheckpointAtTheEndOfASharedPrefix(t *testing.T) {
 	for _, l := range []Layout{LinearAttention.InVLLM(roomy, 0), SlidingWindow.InVLLM(roomy, 0), LinearAttention.InSGLang(roomy, 0)} {
 		e := hybrid(l)
 		var got []int
@@ -70,7 +71,7 @@ func TestThirdPromptHitsTheJunction(t *testing.T) {
 
 func TestSGLangKeepsTwoStatesOfAConversationAndItsForks(t *testing.T) {
 	e, text := hybrid(LinearAttention.InSGLang(roomy, 0)), chainOf(1, 200)
-	cachedOf(e, parted(text, 8, 2), 700, 1) // the conversation parts from this one at 512
+	cachedOf(e, parted(text, 8, 2), 700, 1) // the conversation diverges from this prompt at token 512
 	for _, prompt := range []int{1024, 2048, 3072, 4096} {
 		cachedOf(e, text, prompt, 1)
 	}
@@ -133,7 +134,7 @@ func TestTierKeepsCheckpoints(t *testing.T) {
 	}
 }
 
-func TestEveryLayoutHoldsWhatFullAttentionHolds(t *testing.T) {
+func TestEveryLayoutFitsARequestThatFitsWithFullAttention(t *testing.T) {
 	for _, tokens := range []int{64, 640, 4096, 20_480, 200_000} {
 		for _, a := range []Attention{LinearAttention, SlidingWindow} {
 			p := Profile{KVTokens: tokens, BlockTokens: 64}
@@ -158,7 +159,7 @@ func TestAttentionNamedListsTheNames(t *testing.T) {
 	}
 }
 
-// vLLM plans a step while the one before still runs, so it can't give up that step's blocks yet.
+// vLLM plans a step while the previous one still runs, so it can't free that step's blocks yet.
 func TestWindowsHoldTwoChunksOfALongPrompt(t *testing.T) {
 	e := hybrid(SlidingWindow.InVLLM(roomy, 0))
 	turn(e, chainOf(1, 1000), 4*maxBatchedTokens, 1)
@@ -168,8 +169,9 @@ func TestWindowsHoldTwoChunksOfALongPrompt(t *testing.T) {
 	}
 }
 
-// A state that is given up late makes the request beside it evict other blocks, and is itself evicted later.
-func TestRunOfStepsGivesUpStatesWhenSingleStepsDo(t *testing.T) {
+// A state that is freed late makes a concurrent request evict other blocks, and is itself evicted
+// later.
+func TestBatchedStepsFreeStatesAtTheSameTimeAsSingleSteps(t *testing.T) {
 	for _, a := range []Attention{LinearAttention, SlidingWindow} {
 		skipping, single := hybrid(a.InVLLM(roomy, 0)), hybrid(a.InVLLM(roomy, 0))
 		single.maxRun = 1

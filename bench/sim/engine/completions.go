@@ -30,7 +30,7 @@ func prompts(raw json.RawMessage, field string) ([]textOrIDs, error) {
 		list = []json.RawMessage{raw}
 	}
 	if len(list) > 0 && list[0][0] != '"' && list[0][0] != '[' && raw[0] == '[' {
-		list = []json.RawMessage{raw} // ids
+		list = []json.RawMessage{raw} // a single prompt of token IDs
 	}
 	out := make([]textOrIDs, 0, len(list))
 	for _, one := range list {
@@ -89,7 +89,7 @@ func (c *call) completions() error {
 	return c.answer(reply.whole())
 }
 
-// completionGenerations is what the request asks for, a generationRequest a prompt.
+// completionGenerations converts a completion request into one generationRequest per prompt.
 func (c *call) completionGenerations(q *completionRequest) ([]generationRequest, error) {
 	list, err := prompts(q.Prompt, "prompt")
 	if err != nil {
@@ -130,7 +130,7 @@ func (c *call) completionJobs(q *completionRequest) (jobs []*job, model string, 
 	return jobs, generationRequests[0].model, nil
 }
 
-// completionReply is an answer in the shape of completions.
+// completionReply is a response in the Completions format.
 type completionReply struct {
 	id      string
 	created int64

@@ -7,14 +7,15 @@ import (
 	"time"
 )
 
-// driver runs an Engine against the clock. Its goroutine takes the steps as they fall due; handlers enter and withdraw requests
-// under the lock and are woken through a channel of one element, so that a slow reader costs no memory.
+// driver runs an Engine on the real clock. Its goroutine runs the steps when they are due. Handlers
+// submit and cancel requests under the lock. They are woken through a channel of capacity one, so
+// that a slow reader costs no memory.
 type driver struct {
 	speedup float64
 	wake    chan struct{}
 	stopped chan struct{} // closed when the goroutine has ended
 
-	lockstep *Lockstep // nil: the engine steps by itself
+	lockstep *Lockstep // nil if the engine steps independently
 
 	mu        *sync.Mutex // shared by ranks in lockstep
 	engine    *Engine
@@ -26,8 +27,9 @@ type driver struct {
 	stop      context.CancelFunc
 }
 
-// tick is the shortest sleep between two looks at the engine. Tokens that fall due within it are delivered together, which keeps
-// a fast-forwarded engine cheap; the engine's own times are not rounded.
+// tick is the shortest sleep between two polls of the engine. Tokens that become due within it are
+// delivered together, which keeps a fast-forwarded engine cheap; the engine's own times are not
+// rounded.
 const tick = time.Millisecond
 
 var (
@@ -35,14 +37,15 @@ var (
 	errStopped    = errors.New("engine has stopped")
 )
 
-// ticket is where the driver leaves what has happened to a request. produced counts its output tokens, and cached its prompt's cached
-// tokens. bad says that the engine has rejected it for lack of cache. Guarded by driver.mu.
+// ticket is where the driver records a request's progress. produced counts its output tokens, and
+// cached its prompt's cached tokens. bad says that the engine has rejected it for lack of cache.
+// Guarded by driver.mu.
 type ticket struct {
 	note               chan<- struct{}
 	produced, cached   int
 	started, done, bad bool
 	aborted            bool
-	name               string // its job's
+	name               string // the job's name
 	tokensPerWrite     int    // at least 1
 }
 
@@ -126,7 +129,7 @@ func (d *driver) loop(ctx context.Context) {
 	}
 }
 
-// turn takes the steps that are due and returns how long to sleep.
+// turn runs the steps that are due and returns how long to sleep.
 func (d *driver) turn() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -171,7 +174,7 @@ func (d *driver) deliver(ev Event) {
 	}
 }
 
-// submit enters requests, all at once, and returns their tickets.
+// submit submits the jobs atomically and returns their tickets.
 func (d *driver) submit(jobs []*job, note chan<- struct{}) []*ticket {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -192,7 +195,7 @@ func (d *driver) submit(jobs []*job, note chan<- struct{}) []*ticket {
 	return list
 }
 
-// read copies the tickets into the jobs and says whether all are done.
+// read copies the tickets into the jobs and reports whether all are done.
 func (d *driver) read(list []*ticket, jobs []*job) (done bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -203,7 +206,8 @@ func (d *driver) read(list []*ticket, jobs []*job) (done bool) {
 		if t.aborted {
 			j.endAsAborted()
 		}
-		// The decode half of a split request reports the cached tokens of the prefill engine.
+		// The decode half of a disaggregated request reports the cached tokens of the prefill
+		// engine.
 		if j.prefillCached != nil {
 			j.cached = *j.prefillCached
 		}
@@ -212,7 +216,7 @@ func (d *driver) read(list []*ticket, jobs []*job) (done bool) {
 	return done
 }
 
-// withdraw cancels the requests that still live.
+// withdraw cancels the jobs that are still in the engine.
 func (d *driver) withdraw(jobs []*job) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -237,8 +241,9 @@ func (d *driver) poke() {
 	}
 }
 
-// follow enters jobs and calls step whenever some have got further, until all are done, step fails, the client leaves or the
-// engine stops. Whatever the end, nothing of them stays in the engine.
+// follow submits the jobs and calls step whenever one has made progress, until all are done, step
+// fails, the client disconnects or the engine stops. In every case, it removes the jobs from the
+// engine before it returns.
 func (d *driver) follow(ctx context.Context, jobs []*job, step func() error) error {
 	note := make(chan struct{}, 1)
 	list := d.submit(jobs, note)
@@ -261,7 +266,7 @@ func (d *driver) follow(ctx context.Context, jobs []*job, step func() error) err
 	}
 }
 
-// inspect runs f with the engine at rest and up to date.
+// inspect advances the engine to the present and calls f under its lock.
 func (d *driver) inspect(f func(*Engine)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

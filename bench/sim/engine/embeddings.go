@@ -11,8 +11,8 @@ import (
 	"kvca/state/ring"
 )
 
-// embeddings costs the engine its prefill, without the cache. Like rerank and score, it makes its results up from hashes of the
-// input.
+// embeddings serves an embedding request, which costs a prefill and bypasses the prefix cache. Like
+// rerank and score, it derives its results from hashes of the input.
 func (c *call) embeddings() error {
 	var q struct {
 		Model      string          `json:"model"`
@@ -57,7 +57,7 @@ const (
 	maxWidth = 4096
 )
 
-// poolingJobs runs prompts that yield no text: one step past the last token, nothing cached.
+// poolingJobs runs prompts that generate no text. Each ends after its prefill and caches nothing.
 func (c *call) poolingJobs(model string, list []textOrIDs) ([]*job, error) {
 	jobs := make([]*job, len(list))
 	for i, p := range list {
@@ -119,7 +119,7 @@ func relevance(a, b string) float64 {
 	return float64(ring.Mix(tokens(nil).appendText(a+"\x00"+b).digest(0, nil, 1))>>11) / (1 << 53)
 }
 
-// pooled runs query and text together for each text.
+// pooled runs one pooling job per text, with the query as its prefix.
 func (c *call) pooled(name, query string, texts []string) (jobs []*job, model string, err error) {
 	if model, err = c.model(name); err != nil {
 		return nil, "", err

@@ -6,20 +6,21 @@ import (
 	"time"
 )
 
-// Engine is one simulated inference server as a state machine in virtual time. It has no goroutine and no clock: the caller says
-// what time it is, and times never go back. It is not safe for concurrent use.
+// Engine is one simulated inference server as a state machine in virtual time. It has no goroutine
+// and no clock: the caller passes in the time, which must never decrease. It is not safe for
+// concurrent use.
 type Engine struct {
 	p       Profile
 	pool    *pool
-	pending []*seq // still in the front end, by the time they leave it
+	pending []*seq // still in the front end, sorted by the time at which they leave it
 	waiting []*seq // in the scheduler's queue, first come first served
 	running []*seq // in the order of admission
 	live    map[uint64]*seq
 	run     run
-	clock   time.Duration // what Advance has been told
+	clock   time.Duration // the latest time passed to Advance
 	stuck   bool          // the head of the queue did not fit, and nothing has left since
 	tokens  bool          // report each token
-	maxRun  int           // steps that one run may span
+	maxRun  int           // the most steps that one run may span
 	refused []*seq        // to be reported as Rejected
 	marks   []mark        // scratch space of fill
 	journal *journal      // nil without Watch
@@ -28,12 +29,12 @@ type Engine struct {
 	stats   Stats
 
 	offloaded *tier         // nil: no CPU tier
-	loadRate  float64       // from that tier, in bytes a second; 0 takes no time
-	linkFree  time.Duration // when the loads from it are over, with Profile.TierAsVLLM
-	slots     *slotCache    // nil: requests share their blocks
+	loadRate  float64       // the load speed of the CPU tier in bytes per second; 0 is instant
+	linkFree  time.Duration // when the pending CPU tier loads end, with Profile.TierAsVLLM
+	slots     *slotCache    // nil unless UseSlots was called
 
 	checkpoints   Checkpoints
-	turns         map[uint64]turnEnd  // by the name of a linear state; bounded by the pool's size
+	turns         map[uint64]turnEnd  // by the block hash of a linear state; bounded by the pool's size
 	stateSlots    *slotPool           // nil: checkpoints are in the pool, as in vLLM
 	sharesContext bool                // a lack of blocks fails all running requests, as in llama.cpp
 	accounts      map[string]*Account // by owner
@@ -48,32 +49,35 @@ func New(p Profile) *Engine {
 	}
 }
 
-// ReportTokens switches Token events on: then Advance reports progress, and Next names the end of every step. Off, an engine that
-// only decodes has nothing to say until a request ends, which makes a long simulation cheap. Times are the same either way.
+// ReportTokens turns Token events on or off. When they are on, Advance reports progress and Next
+// returns the end of every step. When they are off, a decoding engine reports nothing until a
+// request ends, which makes a long simulation cheap. Times are the same either way.
 func (e *Engine) ReportTokens(on bool) { e.tokens = on }
 
-// Watch has tell called at the end of each step in which the cache has changed, with the changes in their order: all of a step
-// together, as vLLM publishes them. They are valid during the call. What Clear drops is told with the next step. An engine that
-// is watched takes a step for each time that a block fills up, so watch one of coarse blocks where speed counts. Call it before
-// the first Submit.
+// Watch registers tell, which is called at the end of each step that changed the cache. It gets all
+// of the step's changes in order, as vLLM publishes them. They are valid only during the call.
+// Clear is reported with the next step. A watched engine ends a run of steps whenever a block fills
+// up, so use large blocks where speed matters. Call Watch before the first Submit.
 func (e *Engine) Watch(tell func(at time.Duration, changes []Change)) {
 	e.journal = &journal{tell: tell}
 	e.pool.journal, e.pool.plain = e.journal, false
 }
 
-// KeepCopies has the cache name every copy of a content that was computed more than once, as vLLM's does: each counts as stored
-// and as removed. By default only the first copy has a name. Call it before the first Submit.
+// KeepCopies makes the cache keep every copy of a block that was computed more than once, as vLLM
+// does. Each copy is reported as stored and as removed. By default, only the first copy is cached.
+// Call it before the first Submit.
 func (e *Engine) KeepCopies() { e.pool.copies, e.pool.plain = make(map[uint64][]int32), false }
 
-// UseSlots replaces the shared cache by so many slots, at least one, each with the prompt of its
-// last request. Up to savedBlocks of overwritten prompts stay in host memory, as with llama.cpp's
-// --cache-ram. Call it before the first Submit, and not together with Offload or Watch.
+// UseSlots replaces the shared cache with the given number of slots, at least one, each with the
+// prompt of its last request. Up to savedBlocks of overwritten prompts stay in host memory, as with
+// llama.cpp's --cache-ram. Call it before the first Submit, and not together with Offload or Watch.
 func (e *Engine) UseSlots(slots, savedBlocks int) {
 	e.p.MaxSeqs = max(slots, 1)
 	e.slots = &slotCache{idle: make([][]uint64, e.p.MaxSeqs), savedBlocks: savedBlocks}
 }
 
-// Submit hands over a request that arrives at now. It joins the first step that begins after the front end is done with it.
+// Submit adds a request that arrives at now. It joins the first step that begins after the front
+// end is done with it.
 func (e *Engine) Submit(now time.Duration, r Request) {
 	r.PromptTokens, r.OutputTokens = max(r.PromptTokens, 1), max(r.OutputTokens, 1)
 	s := &seq{Request: r, target: r.PromptTokens, account: e.accountOf(r.Owner)}
@@ -92,7 +96,8 @@ func (e *Engine) Submit(now time.Duration, r Request) {
 	e.run.cutAt(s.ready, e.clock)
 }
 
-// Cancel ends a request without an event: at once while it waits, at the end of the step that Advance last saw if it runs.
+// Cancel ends a request without an event. A waiting request ends at once, and a running one at the
+// end of the current step.
 func (e *Engine) Cancel(id uint64) {
 	s, ok := e.live[id]
 	if !ok || s.cancelled {
@@ -172,16 +177,18 @@ func (e *Engine) Running() int { return len(e.running) }
 // Waiting is how many requests have been submitted and do not run.
 func (e *Engine) Waiting() int { return len(e.waiting) + len(e.pending) }
 
-// Queued is how many requests found no room in the last step that is over, of tokens, blocks or places: vLLM's
-// num_requests_waiting. Its scheduler takes in what has arrived when it plans a step, and counts what is left when the step is over
-// (vllm/v1/core/sched/scheduler.py, make_stats). So what arrives during a step never shows if the next one has room for it.
+// Queued returns vLLM's num_requests_waiting: the number of requests that the last finished step
+// could not admit for lack of token budget, blocks or batch slots. vLLM's scheduler takes in new
+// arrivals when it plans a step, and counts the remaining queue when the step ends
+// (vllm/v1/core/sched/scheduler.py, make_stats). So a request that arrives during a step is never
+// counted if the next step admits it.
 func (e *Engine) Queued() int { return e.shown.queued }
 
-// KVUsage is the share of the cache that running requests held when the last step was over, 0 to 1: what an engine exports, as of
-// when it counts. A full but idle cache has none.
+// KVUsage returns the fraction of the cache that running requests held at the end of the last step,
+// as a real engine exports it. It is 0 for a full but idle cache.
 func (e *Engine) KVUsage() float64 { return float64(e.shown.held) / float64(e.pool.size) }
 
-// gauges are what the engine counts at the end of each step.
+// gauges are the metrics that the engine updates at the end of each step.
 type gauges struct {
 	running, queued int // requests
 	held            int // blocks
@@ -189,7 +196,7 @@ type gauges struct {
 
 func (e *Engine) updateGauges() {
 	e.shown = gauges{running: len(e.running), queued: len(e.waiting), held: e.pool.held}
-	if p := e.stateSlots; p != nil { // SGLang tells the share of the fuller pool
+	if p := e.stateSlots; p != nil { // SGLang reports the usage of the fuller pool
 		e.shown.held = max(e.shown.held, p.held*e.pool.size/p.size)
 	}
 	e.logged.update(e.shown, &e.stats)
@@ -198,10 +205,11 @@ func (e *Engine) updateGauges() {
 // decodeLogSteps is SGLang's --decode-log-interval.
 const decodeLogSteps = 40
 
-// loggedGauges are the gauges as SGLang exports them: of the last step that computed a prompt, ended a log interval, or left it idle.
+// loggedGauges are the gauges as SGLang exports them. They are updated only by a step that computes
+// a prompt, ends a log interval, or leaves the engine idle.
 type loggedGauges struct {
 	gauges
-	steps, prefillTokens uint64 // the engine's counters then
+	steps, prefillTokens uint64 // the engine's counters at the last update
 }
 
 func (l *loggedGauges) update(now gauges, stats *Stats) {
@@ -216,8 +224,9 @@ func (e *Engine) Blocks() int { return e.pool.size }
 // CachedBlocks is how many blocks have content that a prompt could hit.
 func (e *Engine) CachedBlocks() int { return e.pool.byHash.count }
 
-// Cached is how many leading blocks of a prompt are in the cache now, up to a checkpoint if it takes one. A prompt that ends with
-// the last of them still computes that one again.
+// Cached returns how many leading blocks of a prompt are cached now, up to the last checkpoint if
+// the model needs one. A prompt that ends exactly with the last of these blocks still computes that
+// block again.
 func (e *Engine) Cached(blocks []uint64) int {
 	if e.slots != nil {
 		return e.slots.leading(blocks)
@@ -253,8 +262,8 @@ func (e *Engine) clearCache() {
 	}
 }
 
-// Restart drops the cache's content like Clear but reports nothing, as a process that begins anew.
-// Live requests go on.
+// Restart drops the cache's content like Clear but reports nothing, like a restarted process. Live
+// requests go on.
 func (e *Engine) Restart() {
 	e.clearCache()
 	if e.journal != nil {
@@ -262,18 +271,20 @@ func (e *Engine) Restart() {
 	}
 }
 
-// Account is what the requests of one Request.Owner have got of an engine.
+// Account is the service that the requests of one Request.Owner have received from an engine.
 type Account struct {
-	// Prompts counts sequences at their first token, and PromptTokens their prompts, cached or not. These two and OutputTokens
-	// are useful work: nothing counts again after a preemption, and an overflow takes back what its requests had got.
+	// Prompts counts sequences at their first token, and PromptTokens counts their prompt tokens,
+	// cached or not. These two and OutputTokens measure useful work: nothing is counted again after
+	// a preemption, and a context overflow subtracts the requests that it fails.
 	Prompts, PromptTokens, OutputTokens int
 	// Overflowed counts the sequences that failed in a shared context.
 	Overflowed int
-	// PrefillTime is the part of the steps that computed its prompts, useful or not.
+	// PrefillTime is the step time spent on the owner's prompts, useful or not.
 	PrefillTime time.Duration
-	// Running and Waiting are its sequences now.
+	// Running and Waiting count the owner's current sequences.
 	Running, Waiting int
-	// KVUsage is the share of the cache that they hold now, 0 to 1. The holders of a shared block divide it.
+	// KVUsage is the fraction of the cache that these sequences hold now. A shared block is divided
+	// among its holders.
 	KVUsage float64
 }
 
@@ -347,23 +358,27 @@ func (e *Engine) failOverflowed(s *seq) {
 	e.refused = append(e.refused, s)
 }
 
-// Request is one prompt with the length of its answer.
+// Request is one prompt with the length of its response.
 type Request struct {
-	// ID names the request in events and in Cancel; the caller keeps it unique among live requests.
+	// ID identifies the request in events and in Cancel; the caller keeps it unique among live
+	// requests.
 	ID uint64
 	// Blocks are the chained hashes of the prompt's full blocks, BlockTokens tokens each. Tokens beyond len(Blocks) blocks are
 	// computed but never cached.
 	Blocks []uint64
-	// OutputBlocks continue the chain: hash i is of block PromptTokens/BlockTokens + i, which the answer completes. A follow-up
-	// that repeats prompt and answer hits these. Without them the answer's blocks are dropped when the request ends.
+	// OutputBlocks continue the chain: hash i belongs to block PromptTokens/BlockTokens + i, which
+	// the response fills. A follow-up that repeats the prompt and the response hits these blocks.
+	// Without the hashes, the response's blocks are dropped when the request ends.
 	OutputBlocks []uint64
 	PromptTokens int
 	OutputTokens int
-	// Anew has the whole prompt computed, whatever is cached of it; its blocks are cached as any.
+	// Anew forces the whole prompt to be computed, even if it is cached. Its blocks are still
+	// cached as usual.
 	Anew bool
 	// Fetched is how many leading prompt tokens have arrived from another engine, and need not be computed.
 	Fetched int
-	// Owner names the Account in which it counts. The engine keeps each owner for good.
+	// Owner selects the Account to which the request is charged. The engine never deletes an
+	// account.
 	Owner string
 	// Ref is any value that the caller wants back. The engine does not read it, and copies it into the Changes that store the request's
 	// blocks (see Watch).
@@ -374,12 +389,12 @@ type Request struct {
 type seq struct {
 	Request
 	account   *Account
-	ready     time.Duration // when the front end hands it to the scheduler; once it runs, when its load from the CPU tier is over
+	ready     time.Duration // when it leaves the front end; once it runs, when its load from the CPU tier ends
 	held      []int32       // its blocks, in order of the prompt
 	target    int           // tokens to compute before the next one can be sampled
 	computed  int           // tokens whose keys and values are in the cache
 	generated int           // tokens sampled so far
-	reported  int           // of these, told in events
+	reported  int           // the generated tokens that events have reported
 	cached    int           // tokens of the prompt found in the cache when it was first admitted
 	loaded    int           // tokens that came from the CPU tier when it was last admitted
 	chunk     int           // tokens it computes in the current step
@@ -389,20 +404,22 @@ type seq struct {
 	cancelled bool
 
 	hit    hit         // when it was last admitted
-	states groupBlocks // what it holds beside held, with vLLM's checkpoints
-	slots  heldSlots   // the same with SGLang's
+	states groupBlocks // its blocks in vLLM's checkpoint groups, in addition to held
+	slots  heldSlots   // its slots in SGLang's state pool
 }
 
-// decoding says that all that is known has been computed but the last sampled token.
+// decoding reports whether prefill is over, so that only the last sampled token remains to be
+// computed.
 func (s *seq) decoding() bool { return s.computed >= s.target }
 
 func (s *seq) remaining() int { return s.OutputTokens - s.generated }
 
-// isOver says that s leaves the engine at the end of the step.
+// isOver reports whether s leaves the engine at the end of the step.
 func (s *seq) isOver() bool { return s.cancelled || s.remaining() == 0 }
 
-// acceptedOf is for speculative decoding, in which a step checks a sequence's next token and its drafts. It returns how many of the checked
-// tokens the step writes: from one to all. The same request gets the same numbers in every run.
+// acceptedOf is for speculative decoding, in which a step checks a sequence's next token and its
+// drafts. It returns how many of the checked tokens the step accepts: from one to all. The same
+// request gets the same numbers in every run.
 func (s *seq) acceptedOf(checked int) int {
 	if checked == 1 {
 		return 1
@@ -411,8 +428,8 @@ func (s *seq) acceptedOf(checked int) int {
 	return min(1+int(drawn%uint64(checked)), s.remaining())
 }
 
-// chain is the names of the blocks to compute: the prompt's, and after a preemption also the blocks
-// of the answer so far.
+// chain returns the hashes of the blocks to compute: the prompt's, and after a preemption also the
+// blocks of the response so far. unit is the block size in tokens.
 func (s *seq) chain(unit int) []uint64 {
 	n := s.PromptTokens / unit
 	if s.target/unit <= n || len(s.Blocks) < n {
@@ -421,7 +438,7 @@ func (s *seq) chain(unit int) []uint64 {
 	return append(s.Blocks[:n:n], s.OutputBlocks...)
 }
 
-// names returns the list in which the name of block i belongs, and its place there.
+// names returns the list that holds the hash of block i, and the index in that list.
 func (s *seq) names(i, promptBlocks int) (list []uint64, position int) {
 	if i < promptBlocks {
 		return s.Blocks, i
@@ -429,7 +446,7 @@ func (s *seq) names(i, promptBlocks int) (list []uint64, position int) {
 	return s.OutputBlocks, i - promptBlocks
 }
 
-// hash returns the name of block i, if it has one.
+// hash returns the hash of block i, if the request provided one.
 func (s *seq) hash(i, promptBlocks int) (uint64, bool) {
 	if i < promptBlocks {
 		return at(s.Blocks, i)
@@ -450,7 +467,7 @@ type Kind uint8
 const (
 	// FirstToken ends a request's prefill; it counts the first token.
 	FirstToken Kind = iota + 1
-	// Token reports Tokens more of them. Only after ReportTokens(true).
+	// Token reports Event.Tokens further tokens. It is emitted only after ReportTokens(true).
 	Token
 	// Done is the end of a request; the tokens not yet reported are in Tokens.
 	Done
@@ -468,7 +485,7 @@ type Event struct {
 	LoadedTokens int // came from the CPU tier, when the request was last admitted
 }
 
-// Stats counts since New.
+// Stats holds the engine's counters since New.
 type Stats struct {
 	PromptTokens  uint64 // of the requests admitted: also what vLLM counts as prefix cache queries
 	CachedTokens  uint64 // of these, found in the cache
@@ -479,10 +496,10 @@ type Stats struct {
 	Preemptions   uint64
 	Steps         uint64
 	ComputedBusy  time.Duration // the time in which a step was running
-	PrefillTokens uint64        // prompt tokens computed, the tokens of preempted requests again
+	PrefillTokens uint64        // prompt tokens computed, including recomputation after preemptions
 	Started       Totals        // of the requests that have a first token, without their output
 	Ended         Totals        // of the finished requests
-	FirstTokens   uint64        // the part of OutputTokens that began an answer
+	FirstTokens   uint64        // the OutputTokens that were the first token of a response
 }
 
 // Totals adds up the tokens of some requests. Cached is a part of Prompt.

@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// BenchmarkConversationTrace simulates an hour's worth of long conversations: 12,000 requests of 12,000 tokens with 343 answered,
-// 3.4 a second over 8 engines, in blocks of 512 tokens. One operation is the whole trace.
+// BenchmarkConversationTrace simulates an hour's worth of long conversations: 12,000 requests of
+// 12,000 prompt tokens and 343 output tokens, 3.4 a second over 8 engines, in blocks of 512 tokens.
+// One operation is the whole trace.
 func BenchmarkConversationTrace(b *testing.B) {
 	const requests, engines = 12_000, 8
 	b.ReportAllocs()
@@ -41,7 +42,7 @@ func BenchmarkConversationTrace(b *testing.B) {
 	b.ReportMetric(float64(requests*b.N)/b.Elapsed().Seconds(), "requests/s")
 }
 
-// BenchmarkSmallBlocks is one engine at the unit that real engines use: long prompts in blocks of 16 tokens.
+// BenchmarkSmallBlocks runs long prompts on one engine with a realistic block size of 16 tokens.
 func BenchmarkSmallBlocks(b *testing.B) {
 	b.ReportAllocs()
 	e := New(Profile8B)

@@ -33,7 +33,7 @@ func drain(e *Engine) []Event {
 	}
 }
 
-// chainOf names the n blocks of a prompt of its own.
+// chainOf returns n block hashes that are unique to the given prompt number.
 func chainOf(prompt uint64, n int) []uint64 {
 	list := make([]uint64, n)
 	for i := range list {
@@ -42,7 +42,7 @@ func chainOf(prompt uint64, n int) []uint64 {
 	return list
 }
 
-func TestOneRequestTakesItsStepsCosts(t *testing.T) {
+func TestRequestLatencyIsTheSumOfItsStepCosts(t *testing.T) {
 	e := New(flat)
 	e.Submit(0, Request{ID: 7, Blocks: chainOf(1, 2), PromptTokens: 10, OutputTokens: 3})
 	got := drain(e)
@@ -56,7 +56,7 @@ func TestOneRequestTakesItsStepsCosts(t *testing.T) {
 	}
 }
 
-func TestTheLastBlockOfAnExactPromptIsComputedAgain(t *testing.T) {
+func TestLastBlockOfABlockAlignedPromptIsRecomputed(t *testing.T) {
 	for _, c := range []struct{ tokens, hit int }{{8, 4}, {9, 8}, {4, 0}, {3, 0}} {
 		e := New(flat)
 		for id := range uint64(2) {
@@ -112,7 +112,8 @@ func TestAnAnswersBlocksCanBeHit(t *testing.T) {
 	e := New(flat)
 	e.Submit(0, Request{ID: 1, Blocks: []uint64{1}, OutputBlocks: []uint64{2, 3}, PromptTokens: 6, OutputTokens: 7})
 	drain(e)
-	// 6 + 7 tokens, of which the last one's keys were never computed: three blocks.
+	// There are 6 + 7 tokens, and the last one's KV cache is never computed, which leaves three
+	// blocks.
 	if got := e.Cached([]uint64{1, 2, 3}); got != 3 {
 		t.Errorf("%d blocks cached, want 3", got)
 	}
@@ -126,8 +127,8 @@ func TestAnAnswersBlocksCanBeHit(t *testing.T) {
 func TestTheQueueIsFirstComeFirstServed(t *testing.T) {
 	e := New(flat)
 	e.Submit(0, Request{ID: 1, PromptTokens: 40, OutputTokens: 8})
-	e.Submit(0, Request{ID: 2, PromptTokens: 40, OutputTokens: 1}) // does not fit beside the first
-	e.Submit(0, Request{ID: 3, PromptTokens: 4, OutputTokens: 1})  // would
+	e.Submit(0, Request{ID: 2, PromptTokens: 40, OutputTokens: 1}) // does not fit together with the first
+	e.Submit(0, Request{ID: 3, PromptTokens: 4, OutputTokens: 1})  // would fit
 	var order []uint64
 	for _, ev := range drain(e) {
 		if ev.Kind == FirstToken {
@@ -177,7 +178,7 @@ func TestWhatCanNeverFitIsRejected(t *testing.T) {
 	}
 }
 
-func TestPreemptionComputesAgainAndLosesNothing(t *testing.T) {
+func TestPreemptedRequestsAreRecomputedAndFinish(t *testing.T) {
 	e := New(flat)
 	for id := range uint64(3) {
 		e.Submit(0, Request{ID: id, Blocks: chainOf(id, 4), PromptTokens: 16, OutputTokens: 40})
@@ -304,7 +305,8 @@ func scripts(t *rapid.T) script {
 	return s
 }
 
-// play runs a script and returns the ends of all requests. each sees the engine after each action.
+// play runs a script and returns all events except Token events. It calls each with the engine
+// after every action.
 func (s script) play(setup func(*Engine), each func(*Engine)) ([]Event, *Engine) {
 	e := New(s.profile)
 	if s.tierBlocks > 0 {
@@ -365,7 +367,7 @@ func TestBlocksNeverLeak(t *testing.T) {
 	})
 }
 
-// Skipping over decode steps, taking them one by one, and asking for each token must be the same engine.
+// Batched decode steps, single steps, and per-token reporting must give identical results.
 func TestSkippingDecodeStepsChangesNothing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := scripts(t)
@@ -386,7 +388,7 @@ func TestSkippingDecodeStepsChangesNothing(t *testing.T) {
 	})
 }
 
-// evictionOrder lists the names of a pool's idle cached blocks, from the one that is evicted first.
+// evictionOrder lists the hashes of a pool's idle cached blocks, in eviction order.
 func evictionOrder(p *pool) (names []uint64) {
 	for i := p.oldest; i != none; i = p.blocks[i].next {
 		names = append(names, p.blocks[i].hash)
@@ -401,7 +403,7 @@ func lines(events []Event) (s string) {
 	return s
 }
 
-func TestGaugesAreOfTheLastStepThatIsOver(t *testing.T) {
+func TestGaugesReflectTheLastFinishedStep(t *testing.T) {
 	p := Profile70B
 	p.MaxSeqs, p.Overhead = 1, 0
 	e := New(p)

@@ -10,14 +10,14 @@ import (
 	"strings"
 )
 
-// apiError is a refusal in the shape that vLLM gives it.
+// apiError is an error response in vLLM's format.
 type apiError struct {
 	Status  int
 	Kind    string
 	Param   *string
 	Message string
 
-	AnthropicKind string // replaces the type that follows from Status at Anthropic's endpoints
+	AnthropicKind string // on Anthropic's endpoints, overrides the type derived from Status
 }
 
 func (e *apiError) Error() string { return e.Message }
@@ -36,7 +36,7 @@ func (e *apiError) body(anthropic bool) []byte {
 			Code    int     `json:"code"`
 		}{e.Message, e.Kind, e.Param, e.Status}}
 	}
-	text, _ := json.Marshal(v) // of strings and a number: cannot fail
+	text, _ := json.Marshal(v) // cannot fail for strings and a number
 	return text
 }
 
@@ -66,7 +66,7 @@ func notFound(param, format string, args ...any) *apiError {
 	return &apiError{Status: http.StatusNotFound, Kind: "NotFoundError", Param: &param, Message: fmt.Sprintf(format, args...)}
 }
 
-// invalid is what the server's request models say before the engine sees anything.
+// invalid returns a validation error of vLLM's API server, which precedes any work of the engine.
 func invalid(kind, field, msg, input string) *apiError {
 	loc := "body." + field
 	return &apiError{
@@ -79,7 +79,7 @@ func missing(field string) *apiError {
 	return invalid("missing", field, "Field required", "<dict>")
 }
 
-// decodeError translates what encoding/json says.
+// decodeError converts an error of encoding/json into vLLM's validation error.
 func decodeError(err error) *apiError {
 	var kind *json.UnmarshalTypeError
 	if errors.As(err, &kind) {

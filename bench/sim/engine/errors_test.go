@@ -11,7 +11,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// capture is a request to a real engine with its answer.
+// capture is a recorded request to a real engine, with its response.
 type capture struct {
 	Method, Path string
 	Request      json.RawMessage
@@ -41,7 +41,8 @@ type vllmError struct {
 	}
 }
 
-// Refusals have the status, type, code, parameter and, where it is the engine's own, the wording of real ones.
+// Errors must match the captured ones in status, type, code and parameter, and also in wording
+// where the message is vLLM's own.
 func TestRefusalsMatchCapturedOnes(t *testing.T) {
 	for _, c := range []struct {
 		file    string
@@ -90,7 +91,7 @@ func TestUnknownPathsAreNotFound(t *testing.T) {
 	}
 }
 
-func TestMoreRefusals(t *testing.T) {
+func TestInvalidRequestsAreRejected(t *testing.T) {
 	for _, c := range []struct {
 		path, body string
 		status     int
@@ -143,7 +144,7 @@ func TestAServerThatIsNotRunningRefuses(t *testing.T) {
 	s.Close()
 }
 
-// No body may make the server panic or answer with other than JSON.
+// No body may make the server panic or respond with invalid JSON.
 func FuzzBodies(f *testing.F) {
 	for _, seed := range []string{
 		`{"messages":[{"role":"user","content":[{"type":"text","text":"a"},{"type":"image_url"}]}],"max_tokens":1}`,

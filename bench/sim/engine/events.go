@@ -10,33 +10,39 @@ import (
 	"kvca/proxy/kvindex/kvevent"
 )
 
-// Events says how a server announces what its cache holds: what --kv-events-config says to vLLM's.
+// Events configures a server's KV events, like vLLM's --kv-events-config.
 type Events struct {
-	// Endpoint is where batches are published. One with a * for the host, as tcp://*:5557, is bound; any other is connected to, by
-	// vLLM's rule, unless Bind says otherwise. Port 0 takes a free one; see Server.EventSockets. Empty: no events.
+	// Endpoint is where batches are published. As in vLLM, the server binds an endpoint whose host
+	// is *, such as tcp://*:5557, and connects to any other, unless Bind is set. Port 0 picks a
+	// free port; see Server.EventSockets. If it is empty, there are no events.
 	Endpoint string
-	// Bind binds Endpoint whatever it looks like: tcp://127.0.0.1:0 keeps a test to itself, which * would not.
+	// Bind binds Endpoint whatever its host is, so that a test can listen on tcp://127.0.0.1:0 and
+	// not on all interfaces.
 	Bind bool
-	// Replay is where batches can be asked for again; it is always bound. Empty: nowhere, so what a subscriber misses is lost.
+	// Replay is the endpoint at which subscribers can request missed batches. It is always bound.
+	// If it is empty, missed batches are lost.
 	Replay string
-	// Rank is the data-parallel rank of the server's first engine; further ones count on from it.
+	// Rank is the data-parallel rank of the server's first engine. The others are numbered
+	// consecutively.
 	Rank int
 }
 
 func (e Events) on() bool { return e.Endpoint != "" }
 
-// origin is what the server knows of a request and the engine does not: what its blocks are made of.
+// origin is the metadata that KV events report for a request's blocks. Only the server knows it,
+// not the engine.
 type origin struct {
-	ids           tokens // of prompt and answer
+	ids           tokens // the token IDs of the prompt and the response
 	salt, adapter string
 }
 
-// announcer turns changes of the cache into batches. It is called with the engine at rest.
+// announcer turns cache changes into KV event batches. It is called between steps, under the
+// engine's lock.
 type announcer struct {
 	rank int
 	unit int
 	form publish.Form
-	// groups are the further groups that events tell of. SGLang's tell of none.
+	// groups are the checkpoint groups that events report. SGLang's events report none.
 	groups  Checkpoints
 	send    func(payload []byte) // nil until the sockets are open
 	batches uint64
@@ -62,7 +68,7 @@ func (a *announcer) tell(_ time.Duration, changes []Change) {
 	b := publish.Batch{Time: float64(time.Now().UnixMicro()) / 1e6, Rank: a.rank, HasRank: true, Events: a.events}
 	a.batches++
 	a.buf = publish.AppendBatch(a.buf[:0], a.form, &b)
-	a.send(a.buf) // keeps none of it
+	a.send(a.buf) // send does not retain the buffer
 	clear(a.events)
 }
 
@@ -80,9 +86,9 @@ func (c Checkpoints) GroupKind(group, blockTokens int) (kind string, window int)
 	return "sliding_window", c.Blocks * blockTokens
 }
 
-// add writes a change as the events that an engine makes of it: one a run, one a removed block.
-// vLLM numbers its groups in the order of the model's layers, so the group of full attention is the
-// last.
+// add converts a change into the events that a real engine sends: one per stored run, and one per
+// removed block. vLLM numbers its groups in the order of the model's layers, so the full-attention
+// group is the last.
 func (a *announcer) add(c Change) {
 	group := (c.Group + a.groups.Groups) % (a.groups.Groups + 1)
 	switch c.Kind {
@@ -107,7 +113,8 @@ func (a *announcer) add(c Change) {
 	}
 }
 
-// What vLLM's server says of its queues; the simulated ones have bounds of their own.
+// These are the queue limits that vLLM's server reports. The simulated queues have their own
+// limits.
 const (
 	highWater = 100_000
 	maxQueue  = 100_000
@@ -155,7 +162,8 @@ func (s *Server) OpenEvents() error {
 	return nil
 }
 
-// closeEvents ends the announcements. The driver has stopped; a handler may still bring the engine up to date.
+// closeEvents stops publishing KV events. The driver has stopped, but a handler may still advance
+// the engine.
 func (r *rank) closeEvents() {
 	p := r.publisher.Load()
 	if p == nil {
@@ -165,7 +173,8 @@ func (r *rank) closeEvents() {
 	_ = p.Close() // its listeners were open
 }
 
-// EventSockets returns the first rank's addresses, ports filled in; empty before OpenEvents, and where there is none.
+// EventSockets returns the first rank's addresses with their actual ports. An address is empty
+// before OpenEvents, or if it is not configured.
 func (s *Server) EventSockets() (endpoint, replay string) {
 	p := s.publisher.Load()
 	if p == nil {
@@ -186,7 +195,7 @@ type eventSource struct {
 	Topic     string  `json:"topic"`
 }
 
-// eventSources lists where events can be had, by rank.
+// eventSources lists the KV event endpoints by rank.
 func (s *Server) eventSources() map[string]eventSource {
 	list := map[string]eventSource{}
 	cfg := s.cfg.Events
@@ -206,7 +215,8 @@ func (s *Server) eventSources() map[string]eventSource {
 	return list
 }
 
-// asConfigured writes a bound address as vLLM's configuration would have to: with a * for the host, without which it would connect.
+// asConfigured formats a bound address as it would appear in vLLM's configuration: with * as the
+// host, since vLLM would otherwise connect to it.
 func (e Events) asConfigured(address string) string {
 	host, ok := strings.CutPrefix(address, "tcp://")
 	if i := strings.LastIndexByte(host, ':'); ok && e.bound() && i >= 0 {

@@ -22,7 +22,7 @@ import (
 	"kvca/state/kvindex"
 )
 
-// announcing returns a server that has not been started, whose batches go to hear.
+// announcing returns an unstarted server that passes its KV event batches to hear.
 func announcing(cfg ServerConfig, hear func(*kvevent.Batch)) *Server {
 	cfg.Events.Endpoint = "tcp://*:0"
 	s := NewServer(cfg)
@@ -37,7 +37,7 @@ func announcing(cfg ServerConfig, hear func(*kvevent.Batch)) *Server {
 	return s
 }
 
-// tiny is a server's engine of a few blocks, so that much is evicted.
+// tiny returns a profile with a cache of only a few blocks, so that evictions are frequent.
 func tiny(blocks int) Profile {
 	return with(flat, func(p *Profile) { p.KVTokens, p.MaxBatchedTokens = blocks*p.BlockTokens, 24 })
 }
@@ -68,7 +68,8 @@ func asked(s *Server, id uint64, now time.Duration, w generationRequest) {
 	s.driver.engine.Submit(now, j.req)
 }
 
-// generationRequests are prompts that share beginnings, of two models and two tenants.
+// generationRequests draws a request from a set with shared prefixes, two models and two cache
+// salts.
 func generationRequests(t *rapid.T) generationRequest {
 	text := words(rapid.IntRange(1, 20).Draw(t, "length"), uint64(rapid.IntRange(1, 3).Draw(t, "family")))
 	w := generationRequest{
@@ -82,8 +83,8 @@ func generationRequests(t *rapid.T) generationRequest {
 	return w
 }
 
-// Whoever replays a server's batches knows its cache, and what each block is made of.
-func TestBatchesTellWhatIsCached(t *testing.T) {
+// A subscriber that applies all batches must end up with the content of the server's cache.
+func TestEventBatchesReproduceTheCacheContent(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		known := holding{}
 		cfg := ServerConfig{Profile: tiny(rapid.IntRange(10, 30).Draw(rt, "blocks")), Models: []string{"tuned"}}
@@ -97,7 +98,7 @@ func TestBatchesTellWhatIsCached(t *testing.T) {
 				e.Clear()
 			}
 			heard := maps.Clone(known)
-			heard.apply(rt, e.journal.changes) // what the running step has not told yet
+			heard.apply(rt, e.journal.changes) // the changes that the current step has not reported yet
 			if want := contents(e.pool); !maps.Equal(heard, want) {
 				rt.Errorf("heard of %v, cached is %v", heard, want)
 			}
@@ -105,8 +106,8 @@ func TestBatchesTellWhatIsCached(t *testing.T) {
 	})
 }
 
-// A block's name follows from what is said of it, so nothing of what makes its identity is missing or wrong.
-func TestBatchesTellWhatBlocksAreMadeOf(t *testing.T) {
+// A block's hash can be recomputed from its event, so no input of the hash is missing or wrong.
+func TestEventsCarryAllInputsOfTheBlockHash(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		cfg := ServerConfig{Profile: tiny(rapid.IntRange(10, 30).Draw(rt, "blocks")), Models: []string{"tuned"}, Events: Events{Rank: 3}}
 		s := announcing(cfg, func(b *kvevent.Batch) {
@@ -150,7 +151,7 @@ func checkIdentity(t *rapid.T, ev *kvevent.Event) {
 	}
 }
 
-// batches collects what a running server announces, in kinds and sizes.
+// batches collects the kinds and sizes of the KV events that a running server publishes.
 type batches struct{ list []string }
 
 func (b *batches) hear(got *kvevent.Batch) {
@@ -208,8 +209,9 @@ func TestACacheIsResetOnlyWhileIdle(t *testing.T) {
 	})
 }
 
-// What the answers count as cached is what the announced blocks promise, at most all but the last token.
-func TestUsageCountsWhatTheCacheHad(t *testing.T) {
+// The cached tokens in the usage must match the blocks that KV events have reported, except that
+// the last token is never cached.
+func TestUsageReportsTheCachedTokens(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		var heard batches
 		s := announcing(ServerConfig{}, heard.hear)
@@ -241,7 +243,7 @@ func TestUsageCountsWhatTheCacheHad(t *testing.T) {
 	})
 }
 
-// An answer's blocks are announced as they fill up, and a follow-up finds them.
+// A response's blocks are published as they fill up, and a follow-up hits them.
 func TestAFollowUpHitsAnnouncedBlocks(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		known := holding{}
@@ -314,7 +316,7 @@ func (l *listener) next(t *testing.T) letter {
 	return letter{}
 }
 
-// subscription waits until the server knows of a subscriber, since what it publishes before is lost.
+// subscription waits until the server has a subscriber, since batches published earlier are lost.
 func subscription(t *testing.T, s *Server) {
 	t.Helper()
 	for deadline := time.Now().Add(10 * time.Second); s.state().Subscribers == 0; time.Sleep(time.Millisecond) {
@@ -330,7 +332,7 @@ var onLoopback = Events{Endpoint: "tcp://127.0.0.1:0", Bind: true, Replay: "tcp:
 func announced(t *testing.T, cfg ServerConfig) (*Server, *listener, func(tokens int, seed uint64)) {
 	t.Helper()
 	s, base, client := served(t, cfg)
-	// The server opens its sockets before it answers.
+	// The server opens its event sockets before it serves requests.
 	ask := func(tokens int, seed uint64) {
 		t.Helper()
 		body, _ := json.Marshal(m{"prompt": words(tokens, seed), "max_tokens": 1})
@@ -361,7 +363,7 @@ func decoded(t *testing.T, payload string) *kvevent.Batch {
 	return b
 }
 
-func TestASubscriberHearsWhatTheServerCaches(t *testing.T) {
+func TestSubscriberReceivesEventsForCachedBlocks(t *testing.T) {
 	small := Profile8B
 	small.KVTokens = 20 * small.BlockTokens
 	s, l, ask := announced(t, ServerConfig{Speedup: 100, Profile: small, Events: onLoopback})
@@ -388,7 +390,7 @@ func TestASubscriberHearsWhatTheServerCaches(t *testing.T) {
 	}
 }
 
-// replayed asks for batches again.
+// replayed requests batches from the replay socket, starting at a sequence number.
 func replayed(t *testing.T, s *Server, from uint64) (payloads []string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
@@ -438,7 +440,7 @@ func TestAnEndpointWithAHostIsConnectedTo(t *testing.T) {
 	}
 }
 
-// The list has the members of a recorded one, and says of a bound socket that it is bound.
+// The response has the same fields as a recorded one, and shows a bound socket as bound.
 func TestEventSourcesAreListedAsRecorded(t *testing.T) {
 	raw, err := os.ReadFile("testdata/07_get_kv_event_sources.json")
 	if err != nil {

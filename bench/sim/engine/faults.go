@@ -12,11 +12,11 @@ import (
 	"kvca/bench/sim/publish"
 )
 
-// faults is what has been ordered to go wrong.
+// faults holds the failures that a test has asked the server to inject.
 type faults struct {
 	mu        sync.Mutex
 	mode      string
-	left      int // requests still to fail; below 0: all
+	left      int // requests still to fail; negative means all
 	delay     time.Duration
 	unhealthy bool
 }
@@ -24,17 +24,17 @@ type faults struct {
 // The ways in which a request can be made to fail.
 const (
 	failNone       = ""
-	failRefuse     = "refuse-before-headers" // the connection ends without an answer
-	failBreak      = "break-stream"          // it ends within the answer
+	failRefuse     = "refuse-before-headers" // the connection closes without a response
+	failBreak      = "break-stream"          // the connection closes in the middle of the response
 	failErrorEvent = "error-event"           // the stream carries an error and ends
-	failHang       = "hang"                  // no answer, ever
-	failSlow       = "slow"                  // the answer comes late
+	failHang       = "hang"                  // no response is ever sent
+	failSlow       = "slow"                  // the response is delayed
 
 	// SGLang's scheduler drops the request with these.
 	failFullQueue      = "full-queue"
 	failWaitingTimeout = "waiting-timeout"
 
-	// These change only a prefill leg, which is answered with 200.
+	// These affect only a prefill leg, which still gets status 200.
 	failTransfer = "lose-transfer" // the blocks do not reach the decode engine
 	failNoParams = "no-params"     // vLLM keeps no blocks
 	failEndToken = "end-token"     // the first token is an end token: vLLM keeps no blocks unless ignore_eos is set
@@ -45,7 +45,7 @@ var failModes = []string{
 	failTransfer, failNoParams, failEndToken, failFullQueue, failWaitingTimeout,
 }
 
-// errBroken makes a handler cut the connection.
+// errBroken makes a handler break the connection.
 var errBroken = errors.New("connection is to break")
 
 func (f *faults) take() (mode string, delay time.Duration) {
@@ -63,10 +63,10 @@ type order struct {
 	Mode    string `json:"mode"`
 	Count   *int   `json:"count"`    // 1 by default; below 0: until further notice
 	DelayMS int    `json:"delay_ms"` // for "slow"; 1,000 by default
-	Of      string `json:"of"`       // "render": what turns requests into tokens and back; by default all else that does a model's work
+	Of      string `json:"of"`       // "render" for the render and tokenizer endpoints; by default all other inference endpoints
 }
 
-// faultsOf finds what an order is about.
+// faultsOf returns the faults of the endpoints that order.Of selects.
 func (s *Server) faultsOf(kind string) (*faults, error) {
 	switch kind {
 	case "":
@@ -94,7 +94,8 @@ func (f *faults) set(o order) error {
 	return nil
 }
 
-// failFirst does what goes wrong before the endpoint is asked; it reports whether the call is over.
+// failFirst injects the next fault before the endpoint's handler runs, or saves it in c for later.
+// It reports whether the call is over.
 func (c *call) failFirst(f *faults) bool {
 	mode, delay := f.take()
 	switch mode {
@@ -119,7 +120,7 @@ func (c *call) failFirst(f *faults) bool {
 	case failHang:
 		return c.pause(1 << 62)
 	}
-	status, _ := strconv.Atoi(mode) // a mode of the list
+	status, _ := strconv.Atoi(mode) // set has validated the mode
 	c.refuse(&apiError{Status: status, Kind: http.StatusText(status), Message: "failing as ordered"})
 	return true
 }
@@ -145,7 +146,7 @@ func (c *call) pause(d time.Duration) bool {
 	return true
 }
 
-// breakStream does what goes wrong within a stream.
+// breakStream injects the call's fault, if any, into a stream.
 func (c *call) breakStream(st *stream) error {
 	switch c.fault {
 	case failBreak:
@@ -156,10 +157,11 @@ func (c *call) breakStream(st *stream) error {
 	return nil
 }
 
-// errEnded makes a handler stop where it is; the connection ends in good order.
+// errEnded makes a handler return without writing more. The response ends cleanly.
 var errEnded = errors.New("answer has ended")
 
-// breakUnstreamed cuts an answer that is not streamed in the middle: its length is announced and not kept.
+// breakUnstreamed truncates a non-streaming response if the call has a fault: it sends less than
+// the Content-Length.
 func (c *call) breakUnstreamed() error {
 	if c.fault == failNone {
 		return nil
@@ -174,9 +176,9 @@ func (c *call) breakUnstreamed() error {
 
 // disturbance is the body of POST /sim/events. It applies to the first rank.
 type disturbance struct {
-	// Mode is one of publish's faults (lost, hole, twice, swapped, short-replay), which happens to
-	// the next batches or replays, or restart, which happens at once: an empty cache without an
-	// event, and numbers from 0.
+	// Mode is one of package publish's faults (lost, hole, twice, swapped, short-replay), which
+	// applies to the next batches or replays. It can also be "restart", which immediately empties
+	// the cache without an event and resets the sequence numbers to 0.
 	Mode  string `json:"mode"`
 	Count *int   `json:"count"` // how often; 1 by default
 }
@@ -207,9 +209,10 @@ func (c *call) disturbEvents() (any, error) {
 	return done, nil
 }
 
-// silence says which tokens of a streamed chat a parser keeps from the client. The zero value sends each token at once. The first hidden
-// tokens are reasoning, and the last buffered tokens are a tool call that comes in one event. holdsRole delays the chunk with the role
-// until the first visible token.
+// silence describes which tokens of a streamed chat a reasoning or tool-call parser withholds from
+// the client. The zero value sends each token at once. The first hidden tokens are reasoning, and
+// the last buffered tokens are a tool call that comes in one event. holdsRole delays the chunk with
+// the role until the first visible token.
 type silence struct {
 	hidden    int  // see HiddenTokensHeader
 	buffered  int  // see BufferedTokensHeader
@@ -227,7 +230,7 @@ func (j *job) isSilent() bool {
 	return !j.done && (j.produced <= j.silence.hidden || j.produced > j.length-j.silence.buffered)
 }
 
-// textMember returns the member of a chat's delta that carries some of the job's text.
+// textMember returns the JSON field of a chat delta that carries the given text.
 func (j *job) textMember(text string) string {
 	if j.done && j.silence.buffered > 0 {
 		return `"tool_calls":[{"index":0,"id":"call_0","type":"function","function":{"name":"write","arguments":` + encode(text) + `}}]`
@@ -235,8 +238,9 @@ func (j *job) textMember(text string) string {
 	return `"content":` + encode(text)
 }
 
-// waitDeferred keeps so many sequences from the scheduler for the time of DeferredMillisHeader, while others pass them. It fails
-// if the client leaves or the engine stops.
+// waitDeferred withholds the call's sequences from the scheduler for the time in
+// DeferredMillisHeader, while other requests overtake them. It fails if the client disconnects or
+// the engine stops.
 func (c *call) waitDeferred(sequences int) error {
 	millis := c.headerTokens(DeferredMillisHeader)
 	if millis == 0 {

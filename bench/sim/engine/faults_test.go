@@ -20,7 +20,7 @@ func disturb(t *testing.T, s *Server, mode string) {
 	object(t, ask(t, s, "/sim/events", m{"mode": mode}))
 }
 
-func TestEventsAreDisturbedAsOrdered(t *testing.T) {
+func TestInjectedEventFaultsTakeEffect(t *testing.T) {
 	s, l, ask := announced(t, ServerConfig{Speedup: 100, Events: onLoopback})
 	seed := uint64(0)
 	expect := func(mode string, requests int, want ...uint64) {
@@ -58,8 +58,9 @@ func TestEventsAreDisturbedAsOrdered(t *testing.T) {
 
 func askRaw(t *testing.T, s *Server, order m) *timed { return ask(t, s, "/sim/events", order) }
 
-// A restart cuts the subscriber off, empties the cache, and begins at 0 without a word.
-func TestARestartIsToldByNothingButNumbers(t *testing.T) {
+// A restart disconnects the subscriber, empties the cache, and resets the sequence number to 0
+// without any event.
+func TestRestartShowsOnlyInTheSequenceNumbers(t *testing.T) {
 	s, l, ask := announced(t, ServerConfig{Speedup: 100, Events: onLoopback})
 	ask(40, 1)
 	ask(40, 2)
@@ -78,7 +79,7 @@ func TestARestartIsToldByNothingButNumbers(t *testing.T) {
 	}
 }
 
-// The same address, with the same endpoints: what a process that was started again looks like.
+// A new server with the same address and event endpoints looks like a restarted process.
 func TestAnotherServerTakesThePlaceOfAKilledOne(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -107,7 +108,7 @@ func TestAnotherServerTakesThePlaceOfAKilledOne(t *testing.T) {
 		}
 		_ = resp.Body.Close()
 		m := l.next(t)
-		for life > 0 && m.seq != 0 { // of the life before: of blocks that its answer filled
+		for life > 0 && m.seq != 0 { // skip the previous server's batches for its response's blocks
 			m = l.next(t)
 		}
 		if m.seq != 0 {
@@ -144,7 +145,7 @@ func TestParserHidesReasoningAndBuffersToolCall(t *testing.T) {
 }
 
 func TestHeldRoleComesWithFirstText(t *testing.T) {
-	for holds, writes := range map[string]int{"": 4, "yes": 3} { // the headers, the call and [DONE] have one each
+	for holds, writes := range map[string]int{"": 4, "yes": 3} { // one write each for the headers, the tool call and [DONE]
 		simtest.Test(t, func(t *testing.T) {
 			w := newTimed()
 			started(t, ServerConfig{Profile: tenBlocks}).ServeHTTP(w, streamOfTwenty(t, http.Header{BufferedTokensHeader: {"20"}, HoldRoleHeader: {holds}}))

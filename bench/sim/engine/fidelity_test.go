@@ -13,14 +13,16 @@ import (
 
 var recordings = flag.String("recordings", "testdata/vllm-0.36", "the folder with the files of record_cache.py")
 
-// cacheRecording is what a real vLLM told of its cache, and what it hit when it got requests one at a time.
+// cacheRecording is a recording of a real vLLM: the cache configuration that it reported, and its
+// cache hits for requests sent one at a time.
 type cacheRecording struct {
 	name        string
 	Attention   string
 	MaxModelLen int               `json:"max_model_len"`
 	Labels      map[string]string // of its metrics
-	// Requests have the index of the request that they begin with, and then tokens: those kept of that request's prompt and
-	// answer, the prompt's, the answer's, and the cached ones.
+	// Requests has five numbers per request: the index of the earlier request that it continues,
+	// the tokens that it keeps of that request's prompt and response, its prompt tokens, its output
+	// tokens, and its cached tokens.
 	Requests [][5]int
 }
 
@@ -105,7 +107,8 @@ func TestCacheHitsAsRecordedOfVLLM(t *testing.T) {
 		if 20*same < 19*total {
 			t.Errorf("%s: want at least 19 of 20", r.name)
 		}
-		// The traffic must tell the cache from a wrong one: one without its tier, or else one that evicts nothing.
+		// The traffic must be able to expose a wrong cache: one without the CPU tier or, if there
+		// is no tier, one that never evicts.
 		if cfg.CPUTier > 0 {
 			cfg.CPUTier = 0
 		} else {

@@ -8,27 +8,27 @@ import (
 	"kvca/state/ring"
 )
 
-// job is one answer being generated: what was asked for, what will be said, and how far it has come.
+// job is one response being generated: its request, its predetermined output, and its progress.
 type job struct {
 	index  int
-	name   string // by which an abort finds it; "" for none
+	name   string // the request ID by which an abort finds it; "" for none
 	prompt tokens
 	answer message
 	text   string // answer.Content
 	lead   int    // bytes of the first token
-	length int    // tokens of the answer
-	finish string // OpenAI's word for why it ends
+	length int    // tokens of the response
+	finish string // OpenAI's finish_reason
 	req    Request
 	digest uint64 // of the prompt, the model and the cache salt
 
 	tokensPerWrite int     // see TokensPerWriteHeader
-	silence        silence // which tokens a stream keeps from the client
+	silence        silence // which tokens a stream withholds from the client
 
-	// Of a leg of a split request.
-	transferParams json.RawMessage // the answer's kv_transfer_params
-	prefillCached  *int            // the prefill engine's cached tokens, which the usage names in place of this engine's
+	// These are set only for a leg of a disaggregated request.
+	transferParams json.RawMessage // the response's kv_transfer_params
+	prefillCached  *int            // the prefill engine's cached tokens, which the usage reports instead of this engine's
 
-	// The rest is a copy of the ticket, made when the handler looks.
+	// These are copied from the ticket when the HTTP handler polls for progress.
 	produced, cached   int
 	started, done, bad bool // bad: the engine has rejected it for lack of cache
 	sent               int  // bytes of text already streamed
@@ -36,21 +36,21 @@ type job struct {
 	greeted            bool // something has been streamed
 }
 
-// generationRequest is what an endpoint decides about an answer.
+// generationRequest is the API-independent form of a request to generate a response.
 type generationRequest struct {
 	model, salt  string
 	prompt       tokens
-	prefix       string // for completions: the text whose last token the answer completes
+	prefix       string // for completions: the prompt text, whose last token the response completes
 	maxTokens    int    // 0: the model decides
 	answerTokens int    // see AnswerTokensHeader; 0 for none
 	tool         *tool
-	arguments    string // of its call, "" for invented ones
+	arguments    string // of the tool call; "" to generate them from the schema
 	nocache      bool   // embeddings and the like neither hit nor fill the cache
 	anew         bool   // prompt_logprobs is set: the prompt fills the cache, and hits nothing
 }
 
-// newJob decides the whole answer before the first step: it depends on the prompt only, and the cache must know which blocks it
-// will fill.
+// newJob decides the whole response before the first step. The response depends only on the prompt
+// and the seed, and the cache must know which blocks it will fill.
 func (s *Server) newJob(index int, w generationRequest) *job {
 	unit, from := s.engineUnit, root(w.model, w.salt)
 	chain := w.prompt.chain(from, unit)
@@ -85,7 +85,7 @@ func (s *Server) newJob(index int, w generationRequest) *job {
 	return j
 }
 
-// compose writes the answer: a call if a tool was demanded, text otherwise.
+// compose generates the response: a tool call if one is required, and text otherwise.
 func (j *job) compose(seed uint64, w generationRequest) {
 	j.answer.Role = "assistant"
 	if w.tool == nil {
@@ -100,15 +100,15 @@ func (j *job) compose(seed uint64, w generationRequest) {
 	j.length, j.finish = len(j.answer.appendBody(nil)), "tool_calls"
 }
 
-// endAfterFirstToken cuts the answer to what a prefill engine gives.
+// endAfterFirstToken truncates the response to one token, as a prefill engine does.
 func (j *job) endAfterFirstToken() {
 	j.text = j.text[:min(len(j.text), j.lead)]
 	j.answer = message{Role: "assistant", Content: j.text}
 	j.length, j.req.OutputTokens, j.finish = 1, 1, "length"
 }
 
-// originOf is what events say of a request's blocks. A name that is not the server's first is an adapter's, for the cache tells
-// them apart.
+// originOf returns the metadata that KV events report for a request's blocks. Any model other than
+// the main one is reported as a LoRA adapter, because it is cached separately.
 func (s *Server) originOf(w generationRequest, whole tokens) any {
 	if s.announcer == nil {
 		return nil
@@ -120,8 +120,9 @@ func (s *Server) originOf(w generationRequest, whole tokens) any {
 	return o
 }
 
-// continuation is prompt and answer together, as a follow-up will spell them. Where a text's last, partial token ends a block, it
-// stays as it is, for the block has its name by then.
+// continuation returns the prompt and the response together, as the next request will tokenize
+// them. If the prompt's last, partial token ends a block, that token is left as it is, because the
+// block has already been hashed.
 func continuation(j *job, w generationRequest, unit int) tokens {
 	whole := make(tokens, 0, len(w.prompt)+j.length+1)
 	if w.prefix != "" && len(w.prompt)%unit != 0 {
@@ -146,7 +147,7 @@ func (j *job) fresh() string {
 	return text
 }
 
-// An answer without a requested length has from minAnswer to maxAnswer tokens.
+// A response without a requested length has from minAnswer to maxAnswer tokens.
 const (
 	minAnswer = 16
 	maxAnswer = 64
@@ -155,15 +156,17 @@ const (
 // endMark is a byte that answerText never writes.
 const endMark = "."
 
-// IsWhole reports whether text is a whole answer of a server with ServerConfig.MarkEnds. An answer that has reached its max_tokens
-// is whole. An answer that calls a tool has no text: it is whole if it has the call's arguments.
+// IsWhole reports whether text is a complete response from a server with ServerConfig.MarkEnds. A
+// response that has reached max_tokens is complete. A tool call has no text, and is complete if it
+// has its arguments.
 func IsWhole(text string) bool { return strings.HasSuffix(text, endMark) }
 
 // answerLength is the length the model would choose for a prompt.
 func answerLength(seed uint64) int { return minAnswer + int(ring.Mix(seed)%(maxAnswer-minAnswer+1)) }
 
-// answerText writes n tokens that depend on the seed only: a space and three letters each, so no escaping in JSON. The first one
-// has lead bytes, which completes a prompt's last, partial token.
+// answerText generates n tokens that depend on the seed only: a space and three letters each, which
+// need no escaping in JSON. The first one has lead bytes, which completes a prompt's last, partial
+// token.
 func answerText(seed uint64, n, lead int) string {
 	text := make([]byte, 0, n*tokenBytes)
 	for i := range n {

@@ -10,8 +10,9 @@ import (
 // rank then delays the tokens of all. The ranks may belong to several servers, which must have the same Speedup. A rank takes part
 // from its server's Start until its end. The zero value is ready for use.
 type Lockstep struct {
-	// Shared is the part of a rank's work that spreads evenly over all ranks, from 0 to 1. For the rest they wait for the slowest.
-	// With 0.5, two ranks whose steps would take 10 and 50 ms both take 40. This division is assumed, not measured.
+	// Shared is the part of a rank's work that spreads evenly over all ranks, from 0 to 1. For the
+	// rest of the work, all ranks wait for the slowest one. With 0.5, two ranks whose steps would
+	// take 10 and 50 ms both take 40. This division is assumed, not measured.
 	Shared float64
 
 	mu       sync.Mutex // is also the lock of each rank's driver
@@ -27,7 +28,8 @@ func (l *Lockstep) join(d *driver) {
 		l.start = d.start
 	}
 	d.start = l.start
-	// An engine on its own takes many decode steps as one. In a group, each step's length depends on the other ranks.
+	// An engine on its own batches many decode steps into one run. In a group, each step's length
+	// depends on the other ranks.
 	d.engine.maxRun = 1
 	l.ranks = append(l.ranks, d)
 }
@@ -72,7 +74,8 @@ func (l *Lockstep) beginStep(at time.Duration) {
 			e.finish(at, d.deliver)
 		}
 		e.plan(at)
-		// own is how long the rank's step would take alone. An empty step costs what a step costs before any token.
+		// own is how long the rank's step would take alone. An empty step costs only the fixed
+		// overhead of a step.
 		own := e.p.PrefillStep
 		if e.run.steps > 0 {
 			own = e.run.first

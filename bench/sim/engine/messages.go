@@ -4,7 +4,7 @@ import (
 	"encoding/json"
 )
 
-// messagesRequest is Anthropic's shape.
+// messagesRequest is a request of Anthropic's Messages API.
 type messagesRequest struct {
 	Model       string             `json:"model"`
 	System      json.RawMessage    `json:"system"`
@@ -54,7 +54,8 @@ func (q *messagesRequest) conversation() (conversation, error) {
 	return conv, nil
 }
 
-// turns takes a message apart: results of tools are turns of their own in a chat template.
+// turns splits a message into turns, because a chat template renders each tool result as a separate
+// turn.
 func (m anthropicMessage) turns() ([]message, error) {
 	if len(m.Content) == 0 || m.Content[0] != '[' {
 		text, err := content(m.Content)
@@ -161,7 +162,7 @@ func (c *call) countTokens() error {
 	return c.answer(map[string]int{"input_tokens": len(conv.render(true))})
 }
 
-// anthropicReply is an answer in the shape of Anthropic's messages.
+// anthropicReply is a response in the format of Anthropic's Messages API.
 type anthropicReply struct {
 	id    string
 	model string
@@ -195,7 +196,7 @@ func (a *anthropicReply) message(content []any, stop *string) anthropicAnswer {
 	}
 }
 
-// whole is the unstreamed answer. vLLM leaves the stop_reason out of one that was aborted.
+// whole returns the non-streaming response. vLLM omits the stop_reason if the request was aborted.
 func (a *anthropicReply) whole() any {
 	answer := a.message(a.blocks(), a.stopReason())
 	if answer.StopReason != nil {
@@ -231,7 +232,7 @@ func toolUse(k toolCall, input json.RawMessage) any {
 	}{"tool_use", k.ID, k.Name, input}
 }
 
-// stopReason is nil for an aborted answer.
+// stopReason is nil for an aborted response.
 func (a *anthropicReply) stopReason() *string {
 	if a.job.finish == finishAbort {
 		return nil
@@ -243,7 +244,8 @@ func (a *anthropicReply) stopReason() *string {
 func (a *anthropicReply) stream(st *stream) error {
 	begun := false
 	err := st.follow([]*job{a.job}, func(j *job) {
-		// A request that is aborted before its first token looks like an empty answer, as in vLLM.
+		// A request that is aborted before its first token looks like an empty response, as in
+		// vLLM.
 		if st.c.s.hidesAbort(j) {
 			a.start(st)
 			a.stop(st, new("end_turn"))

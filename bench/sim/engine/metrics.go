@@ -47,7 +47,7 @@ func (s *Server) transferFamilies(r *rank) []family {
 	}
 }
 
-// family is one metric of the exposition.
+// family is one Prometheus metric family.
 type family struct {
 	name, kind, help string
 	samples          []sample
@@ -62,7 +62,8 @@ func one(name, kind, help string, value float64) family {
 	return family{name, kind, help, []sample{{"", value}}}
 }
 
-// metrics writes the exposition by hand, under vLLM's names: no registry, no collector goroutine.
+// metrics writes the Prometheus exposition with vLLM's metric names. It formats the text directly,
+// so it needs no registry or collector goroutine.
 func (s *Server) metrics(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 	byRank := make([][]family, len(s.ranks))
@@ -90,8 +91,9 @@ func (s *Server) metrics(w http.ResponseWriter, _ *http.Request) {
 	}
 }
 
-// cacheLabels returns the labels of vllm:cache_config_info that tell the cache's size and layout. Only the sizes show that some layers
-// have a window: vLLM names a window only if all layers have it.
+// cacheLabels returns the labels of vllm:cache_config_info that report the cache's size and layout.
+// Only the sizes show that some layers have a window: vLLM reports a window only if all layers have
+// it.
 func (c *ServerConfig) cacheLabels() string {
 	l := c.layout()
 	switch {
@@ -118,7 +120,8 @@ func (c *ServerConfig) tierFamilies() []family {
 	return []family{{"vllm:kv_offload_config_info", "gauge", "The configuration of CPU offloading.", []sample{{labels, 1}}}}
 }
 
-// families are the metrics of one rank. How requests ended is counted for the whole server and shown at the first.
+// families are the metrics of one rank. How requests ended is counted for the whole server and
+// shown at the first rank.
 func (s *Server) families(r *rank) []family {
 	st, ends, awake := r.state(), &s.endings, 1.0
 	if r != s.rank {

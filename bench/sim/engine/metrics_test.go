@@ -15,8 +15,9 @@ func firstSample(s *Server, name string) string {
 	return line[strings.LastIndexByte(line, ' ')+1:]
 }
 
-func TestMetricsMoveWhenThoseOfTheRealEngineDo(t *testing.T) {
-	// In the first step, after the prompt's first chunk, after the first token, amid the answer, after a log interval, and at the end.
+func TestMetricsChangeAtTheSameTimesAsInRealEngines(t *testing.T) {
+	// The metrics are sampled during the first step, after the prompt's first chunk, after the
+	// first token, during decode, after a log interval, and at the end.
 	steps := []time.Duration{0, 1, 2, 20, 40, 60}
 	for name, want := range map[string]string{
 		"vllm:num_requests_running":       "0 1 1 1 1 0",
@@ -50,7 +51,7 @@ func TestMetricsMoveWhenThoseOfTheRealEngineDo(t *testing.T) {
 	}
 }
 
-func TestCacheConfigTellsTheLayout(t *testing.T) {
+func TestCacheConfigMetricReportsTheLayout(t *testing.T) {
 	p := Profile{BlockTokens: 544, KVTokens: 300 * 544}
 	for want, cfg := range map[string]ServerConfig{
 		`kv_cache_size_tokens="None",num_gpu_blocks="1"`:       {NoKVCache: true},

@@ -2,8 +2,8 @@ package engine
 
 import "slices"
 
-// pool is the cache: a fixed number of blocks, found by the chained hash of their content. Blocks that were never used exist
-// only as a number, so a big cache costs memory only once it is filled.
+// pool is the KV cache: a fixed number of blocks, indexed by the chained hash of their content.
+// Blocks are allocated on first use, so a big cache costs memory only once it is filled.
 type pool struct {
 	size   int
 	blocks []block
@@ -11,7 +11,7 @@ type pool struct {
 	spare  int32 // idle blocks without content, newest first; linked by next
 	oldest int32 // idle cached blocks in the order in which they will be evicted
 	newest int32
-	// demoted is the last of the blocks that demote has put at the start of that order.
+	// demoted is the last of the blocks that demote has moved to the front of the eviction order.
 	demoted int32
 	held    int // blocks with refs > 0
 	lru     int // idle cached blocks
@@ -19,7 +19,7 @@ type pool struct {
 	neighbours [2]int32
 
 	plain   bool               // copies and journal are both nil, so eviction takes a fast path
-	copies  map[uint64][]int32 // further blocks of the same content, oldest first; nil: they have no name
+	copies  map[uint64][]int32 // duplicate blocks by hash, oldest first; nil if duplicates are not cached
 	journal *journal           // nil without Watch
 }
 
@@ -43,8 +43,9 @@ func newPool(size int) *pool {
 // free is how many blocks can be taken now, evicting whatever is idle.
 func (p *pool) free() int { return p.size - p.held }
 
-// lookup returns the block of that name. The blocks of a prompt are released together, so the next one of a chain mostly lies beside the
-// last. Trying that first spares long prompts most reads of the table, which miss the processor's cache.
+// lookup returns the block with that hash. A prompt's blocks are released together, so the next
+// block of a chain is usually next to the previous one in the LRU list. Trying those neighbours
+// first saves long prompts most hash table reads, which miss the CPU cache.
 func (p *pool) lookup(hash uint64) (i int32, ok bool) {
 	for _, i = range p.neighbours {
 		if ok = i != none && p.blocks[i].hash == hash && p.blocks[i].cached && p.copies == nil; ok {
@@ -96,8 +97,8 @@ func (p *pool) pin(i int32) {
 	b.refs++
 }
 
-// take returns a block without content, held once: a spare one, else one never used, else the one evicted first. The caller has
-// seen free() > 0.
+// take allocates an empty block with one reference. It prefers a spare block, then one that was
+// never used, and otherwise evicts one. The caller must have checked that free() > 0.
 func (p *pool) take() int32 {
 	i := p.pick()
 	b := &p.blocks[i]
@@ -106,7 +107,8 @@ func (p *pool) take() int32 {
 	return i
 }
 
-// prefetch prepares the table for evicting as many blocks as a chain has, and for naming them by it.
+// prefetch loads into the CPU cache the hash table cells that are needed to evict len(chain) blocks
+// and to insert the chain's hashes.
 func (p *pool) prefetch(chain []uint64) {
 	oldest := p.oldest
 	for _, hash := range chain {
@@ -137,7 +139,8 @@ func (p *pool) pick() int32 {
 	return i
 }
 
-// evict takes a block's name away where someone watches or a content may have several blocks.
+// evict removes a block from the hash table. It is the slow path, for a pool with a journal or with
+// duplicate blocks.
 func (p *pool) evict(i int32) {
 	hash := p.blocks[i].hash
 	if len(p.copies) == 0 || !p.evictCopy(hash, i) {
@@ -149,8 +152,8 @@ func (p *pool) evict(i int32) {
 	}
 }
 
-// evictCopy does so where a content has further copies: the next oldest is found in the place of the one found so far. It returns false,
-// and changes nothing, if the content has none.
+// evictCopy evicts block i if its hash has duplicates. If the table pointed to i, the oldest
+// duplicate replaces it. It returns false, and changes nothing, if there are no duplicates.
 func (p *pool) evictCopy(hash uint64, i int32) bool {
 	list, ok := p.copies[hash]
 	if !ok {
@@ -169,8 +172,9 @@ func (p *pool) evictCopy(hash uint64, i int32) bool {
 	return true
 }
 
-// register names a held block whose content is complete; it reports whether the block has got a name by it. The same content may
-// be computed twice. Unless copies are kept, the first one keeps the name and the other is spare memory as soon as it is released.
+// register caches a held, full block under its hash, and reports whether the block was newly
+// cached. The same content may be computed twice. Unless copies are kept, the first block stays
+// cached, and the second becomes a spare block when it is released.
 func (p *pool) register(i int32, hash uint64) bool {
 	b := &p.blocks[i]
 	if b.cached {
@@ -189,7 +193,8 @@ func (p *pool) register(i int32, hash uint64) bool {
 	return true
 }
 
-// release gives up one request's blocks, last one first, so that the ends of a chain are evicted before its head.
+// release drops one request's references to its blocks, last block first, so that a chain's tail is
+// evicted before its head.
 func (p *pool) release(held []int32) {
 	for k := len(held) - 1; k >= 0; k-- {
 		i := held[k]
@@ -206,7 +211,7 @@ func (p *pool) release(held []int32) {
 	}
 }
 
-// clear forgets all content. Held blocks stay with their requests, without a name.
+// clear drops all cached content. Held blocks stay with their requests but can no longer be hit.
 func (p *pool) clear() {
 	for i := p.oldest; i != none; {
 		b := &p.blocks[i]
@@ -235,7 +240,8 @@ func (p *pool) append(i int32) {
 	p.lru++
 }
 
-// demote has the idle block of that name evicted before all others, except for those that were demoted earlier.
+// demote moves the idle block with that hash to the front of the eviction order, after any blocks
+// that were demoted earlier.
 func (p *pool) demote(hash uint64) {
 	i, ok := p.byHash.Get(hash)
 	if !ok || p.blocks[i].refs > 0 {

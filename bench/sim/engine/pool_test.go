@@ -9,13 +9,13 @@ import (
 	"pgregory.net/rapid"
 )
 
-// told is one call of an engine's watcher.
+// told is one recorded call of an engine's Watch callback.
 type told struct {
 	at      time.Duration
 	changes []Change
 }
 
-// copyOf keeps changes beyond the call.
+// copyOf deep-copies changes, which are valid only during the Watch callback.
 func copyOf(changes []Change) []Change {
 	list := slices.Clone(changes)
 	for i := range list {
@@ -30,7 +30,7 @@ func watched(e *Engine) *[]told {
 	return &list
 }
 
-// holding counts the blocks of each name, as one does who hears the changes.
+// holding counts the cached blocks per hash, as a subscriber to the changes would.
 type holding map[uint64]int
 
 func (h holding) apply(t interface{ Errorf(string, ...any) }, changes []Change) {
@@ -66,8 +66,9 @@ func contents(p *pool) holding {
 	return h
 }
 
-// Whoever hears the changes knows the cache, but for the step that is running.
-func TestChangesTellWhatIsCached(t *testing.T) {
+// A watcher that applies the changes knows the cache's content, except for the current step's
+// changes.
+func TestChangesReproduceTheCacheContent(t *testing.T) {
 	for _, copies := range []bool{false, true} {
 		rapid.Check(t, func(rt *rapid.T) {
 			s, known := scripts(rt), holding{}
@@ -106,8 +107,9 @@ func TestChangesTellWhatIsCached(t *testing.T) {
 	}
 }
 
-// A run's parent is the block before it in the prompt, and still there: a request holds its own blocks.
-func TestARunFollowsItsParent(t *testing.T) {
+// The parent of a stored run is the preceding block of the prompt. It is still cached, because a
+// request pins its blocks.
+func TestStoredBlocksFollowACachedParent(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		known := holding{}
 		scripts(rt).play(func(e *Engine) {
@@ -129,8 +131,8 @@ func TestARunFollowsItsParent(t *testing.T) {
 	})
 }
 
-// However the steps are taken, the same is told at the same time.
-func TestChangesAreToldWhenTheirStepEnds(t *testing.T) {
+// Batched and single steps must report the same changes at the same times.
+func TestChangesAreReportedWhenTheirStepEnds(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		s := scripts(rt)
 		hear := func(setup func(*Engine)) (list *[]told) {
@@ -157,7 +159,7 @@ func sameTold(a, b told) bool {
 	})
 }
 
-// replay has one request after the other run alone, and returns what each of them changed.
+// replay runs the requests one at a time, and returns the cache changes of each.
 func replay(e *Engine, list ...Request) (batches [][]Change) {
 	heard := watched(e)
 	for i, r := range list {
@@ -178,8 +180,9 @@ func prompt(name uint64, tokens, unit int) Request {
 	return Request{Blocks: chainOf(name, tokens/unit), PromptTokens: tokens}
 }
 
-// The order of a real engine, as it was recorded: a prompt of exactly three blocks stores the third each time it comes, and the
-// third is removed as often, all copies of it before the blocks that lead to it.
+// This order was recorded from a real engine. A prompt of exactly three blocks stores the third
+// block again on every request. That block is removed just as often, and all its copies are removed
+// before the earlier blocks.
 func TestARecomputedBlockIsStoredAndRemovedEachTime(t *testing.T) {
 	p := with(flat, func(p *Profile) { p.BlockTokens, p.KVTokens, p.MaxBatchedTokens = 32, 23*32, 1024 })
 	e := New(p)
@@ -227,12 +230,13 @@ func TestARepeatedPromptChangesNothing(t *testing.T) {
 	}
 }
 
-func TestAnAnswersBlocksAreToldAsTheyFill(t *testing.T) {
+func TestResponseBlocksAreReportedAsTheyFill(t *testing.T) {
 	e := New(flat)
 	heard := watched(e)
 	e.Submit(0, Request{ID: 1, Ref: "mine", Blocks: []uint64{1}, OutputBlocks: []uint64{2, 3}, PromptTokens: 6, OutputTokens: 7})
 	drain(e)
-	// 6 and 7 tokens in blocks of 4: the prompt's step fills one, the second token of the answer the next, the sixth the last.
+	// With 6 prompt and 7 output tokens in blocks of 4, the prefill fills the first block, the
+	// second output token the next, and the sixth the last.
 	if len(*heard) != 3 {
 		t.Fatalf("told %v, want three times", *heard)
 	}
@@ -245,7 +249,7 @@ func TestAnAnswersBlocksAreToldAsTheyFill(t *testing.T) {
 	}
 }
 
-func TestAClearIsToldWithTheNextStep(t *testing.T) {
+func TestClearIsReportedWithTheNextStep(t *testing.T) {
 	e := New(flat)
 	heard := watched(e)
 	e.Submit(0, prompt(1, 8, 4))
@@ -264,8 +268,7 @@ func TestAClearIsToldWithTheNextStep(t *testing.T) {
 	}
 }
 
-// What a request's prompt did not hit, it computes.
-func TestWhatIsNotCachedIsComputed(t *testing.T) {
+func TestUncachedPromptTokensAreComputed(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		s := scripts(rt)
 		s.actions = slices.DeleteFunc(s.actions, func(a action) bool { return a.cancel })

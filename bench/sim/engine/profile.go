@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Profile is what makes one simulated engine differ from another: the cost of a step and the size of the cache. A step lasts
+// Profile describes a simulated engine: the cost of a step and the size of the cache. A step lasts
 //
 //	DecodeStep (any sequence decodes) or PrefillStep (none does)
 //	+ Experts * t/(t + ExpertsHalf), where t is the step's tokens less one
@@ -15,16 +15,18 @@ import (
 //	+ for each prompt chunk of n tokens after ctx: PerPromptToken*n + PairPicos*(n*ctx + n*n/2)
 //	+ PerLoadedToken * the tokens that its new requests load from a CPU tier
 //
-// Where llm-d's time between tokens is named as a source, remember that its load generator, inference-perf, took half of it: it counts
-// the empty line behind each server-sent event as a token of its own. Steps may be too short by as much; tokens a second come out
-// within a tenth of llm-d's for 70b, a tenth to a third above for 32b.
+// Some figures come from llm-d's time between tokens. Its load generator, inference-perf, reported
+// half the true value, because it counts the empty line after each server-sent event as a token.
+// Steps may be too short by the same factor. The simulated tokens per second are within a tenth of
+// llm-d's for 70b, and a tenth to a third higher for 32b.
 //
 // All costs but PairPicos are whole nanoseconds, so a run of decode steps has an exact sum and may be skipped over.
 type Profile struct {
 	// Name is the short name that ProfileNamed takes.
 	Name string
 
-	// PrefillStep is what a step costs before any token when nothing decodes: weights read once, launch, scheduler.
+	// PrefillStep is the fixed cost of a step in which nothing decodes: reading the weights once,
+	// kernel launches and scheduling.
 	PrefillStep time.Duration
 	// DecodeStep is the same for a step in which something decodes.
 	DecodeStep time.Duration
@@ -37,8 +39,9 @@ type Profile struct {
 	// PerKVToken is the time to read one cached token's keys and values during decode.
 	PerKVToken time.Duration
 
-	// Overhead passes between a request's arrival and its entry in the scheduler's queue: HTTP, templating, tokenizing, the hop to
-	// the engine process. It delays a request, it does not occupy the engine.
+	// Overhead is the time between a request's arrival and its entry in the scheduler's queue:
+	// HTTP, templating, tokenizing, the hop to the engine process. It delays a request but does not
+	// occupy the engine.
 	Overhead time.Duration
 	// OverheadPerToken is added to Overhead for each token of the prompt, cached or not: all of them are sent, parsed and tokenized.
 	OverheadPerToken time.Duration
@@ -47,16 +50,18 @@ type Profile struct {
 	PerLoadedToken time.Duration
 	// TierBytesPerSecond is the speed of the link to a CPU tier, for callers of Engine.SetLoadRate. It is 0 if it is unknown.
 	TierBytesPerSecond float64
-	// TierAsVLLM gives a CPU tier the order of work of vLLM 0.28. It stores only prompts, and ages them from their request's start.
-	// A request loads only once it has its blocks on the GPU, and after the loads before it. Without this, the tier also stores answers,
-	// ages a prompt from its request's end, and each request loads on arrival.
+	// TierAsVLLM makes the CPU tier behave like vLLM 0.28's. It stores only prompts, and their LRU
+	// age counts from the request's start. A request loads only once it has its GPU blocks, and
+	// after all earlier loads. Without this, the tier also stores responses, a prompt's age counts
+	// from the request's end, and each request loads on arrival.
 	TierAsVLLM bool
 
-	// KVTokens is the size of the cache. Too small to hold the longest request and that request is rejected.
+	// KVTokens is the size of the cache. A request that does not fit in it is rejected.
 	KVTokens int
 	// TokenBytes is the size of one token's keys and values, for transfers.
 	TokenBytes int
-	// BlockTokens is the unit of the cache and of Request.Blocks. A request's last block is charged in full.
+	// BlockTokens is the block size of the cache and of Request.Blocks. A request's last, partial
+	// block occupies a full block.
 	BlockTokens int
 	// MaxBatchedTokens is the token budget of one step; a longer prompt is computed in chunks.
 	MaxBatchedTokens int
@@ -68,21 +73,26 @@ type Profile struct {
 	// Experts is how much longer a step of a mixture of experts takes if it reads all experts, and
 	// not only the experts of one token. It is 0 for a dense model.
 	Experts time.Duration
-	// ExpertsHalf is the number of further tokens with which a step takes half of Experts.
+	// ExpertsHalf is the number of tokens, beyond the first, at which a step incurs half of
+	// Experts.
 	ExpertsHalf int
-	// Drafts is how many guessed tokens of each sequence a step checks, as in speculative decoding. Each costs as a sequence
-	// without context. A step accepts from none to all of them with equal chances. Both are assumed, not measured.
+	// Drafts is the number of draft tokens per sequence that a step verifies in speculative
+	// decoding. Each costs as much as a sequence without context. The number of accepted drafts is
+	// uniformly distributed from none to all. Both are assumed, not measured.
 	Drafts int
 
-	// Attention is the model's own kind. A Server takes it unless its configuration names a hybrid. New does not read it.
+	// Attention is the model's kind of attention. A Server uses it unless its configuration
+	// specifies a hybrid model. New does not read it.
 	Attention Attention
 	// States are the sizes that Attention.InVLLM and Attention.InSGLang give linear attention.
 	States LinearStates
 }
 
-// overhead: inference-perf's demonstration has 30 ms to the first token of a 203-token prompt on an idle 8B, of which the step
-// explains 12. It does not grow with the prompt here: llm-d's precise routing figures for prompts of 9,000 tokens (144 ms at 3
-// requests a second, 199 at 8) come out 21 and 19 ms too high as it is. See TestPublishedFiguresComeOutInOrderOfMagnitude.
+// overhead is derived from inference-perf's demonstration, which has a TTFT of 30 ms for a
+// 203-token prompt on an idle 8B model, of which the step explains 12. It does not grow with the
+// prompt here, because the simulated TTFTs for llm-d's precise routing with prompts of 9,000 tokens
+// (144 ms at 3 requests a second, 199 at 8) are already 21 and 19 ms too high. See
+// TestPublishedFiguresComeOutInOrderOfMagnitude.
 const overhead = 16 * time.Millisecond
 
 // These are vLLM's defaults on such hardware, except that vLLM 0.36 has blocks of 64 tokens.
@@ -103,7 +113,7 @@ var Profile8B = Profile{
 	PerKVToken:       56 * time.Nanosecond,    // 131,072 bytes a token at 0.7 of 3.35 TB/s
 	Overhead:         overhead,
 	TokenBytes:       128 << 10,
-	KVTokens:         400_000, // (72-16-3) GB at 131 kB a token; derived, no engine's log line
+	KVTokens:         400_000, // (72-16-3) GB at 131 kB a token; derived, not read from a log
 	BlockTokens:      blockTokens,
 	MaxBatchedTokens: maxBatchedTokens,
 	MaxSeqs:          maxSeqs,
@@ -129,7 +139,7 @@ var Profile32B = Profile{
 // Profile70B is a 70B dense model on four H100.
 var Profile70B = Profile{
 	Name:             "70b",
-	PrefillStep:      11 * time.Millisecond,  // 11 to 13 ms; the lower end, since no sampling runs beside it
+	PrefillStep:      11 * time.Millisecond,  // 11 to 13 ms; the lower end, since no sampling runs in the step
 	DecodeStep:       13 * time.Millisecond,  // llm-d, 37-capacity: 13 ms between tokens when idle; the upper end of the range
 	PerPromptToken:   100 * time.Microsecond, // splitwise's measurements, H100 TP4: 8.6 to 10.2k tok/s
 	PairPicos:        1600,                   // attention FLOPs
@@ -146,7 +156,7 @@ var Profile70B = Profile{
 // ProfileNames lists the names of Profiles, for help texts and errors.
 const ProfileNames = "8b, 32b or 70b (dense); qwen3-30b, gpt-oss-120b, deepseek-v3 or qwen3-coder-480b (experts); qwen3.5-397b (experts, linear attention)"
 
-// Profiles returns the profiles that users can name, the dense ones first.
+// Profiles returns the profiles that users can select by name, the dense ones first.
 func Profiles() []Profile {
 	return []Profile{Profile8B, Profile32B, Profile70B, ProfileQwen30B, ProfileGPTOSS120B, ProfileDeepSeekV3, ProfileQwen3Coder480B, ProfileQwen397B}
 }
@@ -161,7 +171,8 @@ func ProfileNamed(name string) (Profile, error) {
 	return Profile{}, fmt.Errorf("profile %q: want %s", name, ProfileNames)
 }
 
-// withDefaults fills the limits that must not be zero. Costs may be: a test that counts blocks needs no clock.
+// withDefaults fills in the limits that must not be zero. Costs may be zero, since a test that
+// counts blocks needs no timing.
 func (p Profile) withDefaults() Profile {
 	if p.BlockTokens <= 0 {
 		p.BlockTokens = blockTokens
@@ -187,16 +198,18 @@ func (p Profile) promptCost(n, ctx int) time.Duration {
 	return time.Duration(n64)*p.PerPromptToken + time.Duration(pairs*p.PairPicos/1000)
 }
 
-// StepTime is the time of a step without prompts, in which so many sequences decode. contextTokens is the sum of their contexts.
+// StepTime is the time of a step without prompts, in which the given number of sequences decode.
+// contextTokens is the sum of their contexts.
 func (p Profile) StepTime(sequences, contextTokens int) time.Duration {
 	tokens := sequences * (1 + p.Drafts)
 	return p.decodeCost(tokens, contextTokens) + p.ExpertsCost(tokens)
 }
 
-// TokensPerStep is how many tokens a step writes for one sequence on average: 1 without drafts.
+// TokensPerStep is how many tokens a step generates for one sequence on average: 1 without drafts.
 func (p Profile) TokensPerStep() float64 { return 1 + float64(p.Drafts)/2 }
 
-// decodeCost is a step, without its experts, that decodes so many tokens for sequences with kv tokens of context between them.
+// decodeCost returns the time of a step that decodes the given number of tokens, without the cost
+// of experts. kv is the total context length of its sequences.
 func (p Profile) decodeCost(tokens, kv int) time.Duration {
 	return p.DecodeStep + time.Duration(tokens)*p.PerSeq + time.Duration(kv)*p.PerKVToken
 }
@@ -333,8 +346,8 @@ var ProfileDeepSeekV3Rank = Profile{
 	MaxSeqs:          maxSeqs,
 }
 
-// ExpertsCost is the time to read the experts that a step of so many tokens uses, beyond the
-// experts of its first token.
+// ExpertsCost is the time to read the experts that a step of the given number of tokens uses,
+// beyond the experts of its first token.
 func (p Profile) ExpertsCost(tokens int) time.Duration {
 	if tokens <= 1 {
 		return 0
@@ -345,7 +358,7 @@ func (p Profile) ExpertsCost(tokens int) time.Duration {
 
 // WithRandomExperts returns p with the timing of a random mixture of experts. Its cache and limits
 // stay. Each cost comes from a range a little wider than the range of gpt-oss-120b, qwen3-30b and
-// deepseek-v3, and a quarter of the results check 1 to 3 drafts.
+// deepseek-v3, and a quarter of the results use speculative decoding with 1 to 3 drafts.
 func (p Profile) WithRandomExperts(chance *rand.Rand) Profile {
 	between := func(low, high float64) float64 { return low * math.Pow(high/low, chance.Float64()) }
 	times := func(d time.Duration, low, high float64) time.Duration {

@@ -14,8 +14,8 @@ import (
 func TestExpertProfilesGiveTheirSourcesSteps(t *testing.T) {
 	for _, c := range []struct {
 		profile  Profile
-		decodeMS map[int]float64 // by sequences, of 2,048 tokens each
-		promptMS float64         // of 512 tokens
+		decodeMS map[int]float64 // by batch size, with 2,048 tokens of context each
+		promptMS float64         // for a prompt of 512 tokens
 	}{
 		{ProfileGPTOSS120B, map[int]float64{1: 3.72, 16: 7.93, 64: 14, 256: 22.12}, 25.3},
 		{ProfileQwen30B, map[int]float64{1: 3.69, 16: 9.27, 64: 17.31, 128: 22.43}, 18.7},
@@ -99,7 +99,7 @@ func TestDraftsCostAsSequencesAndHalfAreAccepted(t *testing.T) {
 	}
 }
 
-func TestRandomExpertsLieOnBothSidesOfTheNamedOnes(t *testing.T) {
+func TestRandomExpertProfilesSurroundTheNamedProfiles(t *testing.T) {
 	growth := func(p Profile) float64 { return float64(p.StepTime(32, 32_000)) / float64(p.StepTime(1, 1000)) }
 	chance := rand.New(rand.NewPCG(1, 1))
 	for _, named := range []Profile{ProfileGPTOSS120B, ProfileQwen30B, ProfileDeepSeekV3} {

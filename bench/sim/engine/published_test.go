@@ -8,9 +8,10 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// sharedPrefixes replays llm-d's published test "37-capacity": 83 groups of prompts with a prefix of 8,000 tokens each and a question
-// of 1,000, answers of 1,000 tokens, on four 70B engines. It returns the mean time to the first token under the given routing,
-// after each group has been seen once.
+// sharedPrefixes replays llm-d's published test "37-capacity": 83 groups of prompts with a prefix
+// of 8,000 tokens each and a question of 1,000, responses of 1,000 tokens, on four 70B engines. It
+// returns the mean time to the first token under the given routing, after each group has been seen
+// once.
 func sharedPrefixes(qps float64, length time.Duration, route func(*rand.Rand, int) int) time.Duration {
 	const groups, engines = 83, 4
 	rng := rand.New(rand.NewPCG(3, 7))
@@ -46,9 +47,10 @@ func sharedPrefixes(qps float64, length time.Duration, route func(*rand.Rand, in
 	return total / time.Duration(n)
 }
 
-// The order of magnitude and the knee of the published figures must come out: with random routing the cache thrashes and queues
-// form from 4 requests a second on; with routing by prefix nothing waits even at 8. An overloaded queue grows with the length of
-// the test, which was not published: a minute is assumed.
+// The simulation must reproduce the order of magnitude and the knee of the published figures: with
+// random routing the cache thrashes and queues form from 4 requests a second on; with routing by
+// prefix nothing waits even at 8. An overloaded queue grows with the length of the test, which was
+// not published: a minute is assumed.
 func TestPublishedFiguresComeOutInOrderOfMagnitude(t *testing.T) {
 	longtest.SkipIfShort(t)
 	random := func(rng *rand.Rand, _ int) int { return rng.IntN(4) }

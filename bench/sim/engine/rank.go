@@ -16,7 +16,7 @@ type rank struct {
 	driver    *driver
 	announcer *announcer                        // nil: events are off
 	publisher atomic.Pointer[publish.Publisher] // nil: not open
-	deferred  atomic.Int64                      // sequences that DeferredMillisHeader keeps from the scheduler at present
+	deferred  atomic.Int64                      // sequences that are currently deferred by DeferredMillisHeader
 }
 
 func newRanks(cfg ServerConfig) []*rank {
@@ -36,8 +36,9 @@ func newRanks(cfg ServerConfig) []*rank {
 	return ranks
 }
 
-// chooseRank returns the rank with a number, as a request spells it. Without one it returns the rank with the fewest
-// requests, taking equal ones in turn: like vLLM's balancer it does not look at caches.
+// chooseRank returns the rank whose number the request specifies. Without a number, it returns the
+// rank with the fewest requests, and breaks ties round-robin. Like vLLM's balancer, it ignores
+// caches.
 func (s *Server) chooseRank(named string) (*rank, error) {
 	if n, err := strconv.Atoi(named); err == nil {
 		if n < 0 || n >= len(s.ranks) {
@@ -59,7 +60,8 @@ func (r *rank) state() (st State) {
 	return st
 }
 
-// exported returns what the rank's metrics are made of: its counters, and its gauges as of the end of its last step.
+// exported returns the inputs of the rank's metrics: its counters, and its gauges as of the end of
+// its last step.
 func (r *rank) exported() (stats Stats, shown gauges) {
 	r.driver.inspect(func(e *Engine) {
 		stats = e.stats
@@ -68,7 +70,7 @@ func (r *rank) exported() (stats Stats, shown gauges) {
 	return stats, shown
 }
 
-// addState adds the rank's figures to st. The driver has one ticket for each request that has been entered and is not over.
+// addState adds the rank's figures to st. The driver has one ticket for each request in flight.
 func (r *rank) addState(st *State) {
 	r.driver.inspect(func(e *Engine) {
 		stats := e.Stats()
@@ -94,7 +96,8 @@ func (r *rank) addState(st *State) {
 	}
 }
 
-// rankEndpoint adds a rank's number to the port of an endpoint, as engines do. Port 0 stays: each rank takes a free one.
+// rankEndpoint adds a rank's number to the port of an endpoint, as engines do. Port 0 is left
+// unchanged, so that each rank picks a free port.
 func rankEndpoint(endpoint string, rank int) string {
 	colon := strings.LastIndexByte(endpoint, ':')
 	port, err := strconv.Atoi(endpoint[colon+1:])

@@ -72,7 +72,7 @@ func (it inputItem) turn() (message, error) {
 	return message{}, nil // reasoning and the like: not rendered
 }
 
-// history is what the request continues: the turns before it, and its own.
+// history returns the turns of the previous response's conversation, followed by the request's own.
 func (c *call) history(q *responsesRequest) ([]message, error) {
 	turns, err := q.turns()
 	if err != nil || q.Previous == nil {
@@ -127,7 +127,7 @@ func (c *call) responsesGeneration(q *responsesRequest, turns []message) (genera
 	return w, c.checkLength(len(w.prompt), w.maxTokens)
 }
 
-// responsesReply is an answer in the shape of responses.
+// responsesReply is a response in the format of the Responses API.
 type responsesReply struct {
 	c        *call
 	id, item string
@@ -182,7 +182,7 @@ type responseItem struct {
 	Type      string         `json:"type"`
 	Status    string         `json:"status"`
 	Role      string         `json:"role,omitempty"`
-	Content   []responsePart `json:"content,omitzero"` // of a message: empty before its text
+	Content   []responsePart `json:"content,omitzero"` // for a message; empty until its text begins
 	CallID    string         `json:"call_id,omitempty"`
 	Name      string         `json:"name,omitempty"`
 	Arguments string         `json:"arguments,omitempty"`
@@ -241,14 +241,15 @@ func (a *responsesReply) keep() responseObject {
 	return o
 }
 
-// event queues an event; every one has its name in it and a number.
+// event queues an event with its type and sequence number.
 func (a *responsesReply) event(st *stream, name string, members ...string) {
 	parts := append([]string{`{"type":"`, name, `","sequence_number":`, strconv.Itoa(a.sequence)}, members...)
 	st.event(name, append(parts, "}")...)
 	a.sequence++
 }
 
-// stream tells the request's acceptance before anything has been computed, as vLLM does.
+// stream streams the response. Like vLLM, it sends response.created before anything has been
+// computed.
 func (a *responsesReply) stream(st *stream) error {
 	opening := encode(a.object("in_progress"))
 	a.event(st, "response.created", `,"response":`, opening)

@@ -6,7 +6,7 @@ import (
 	"encoding/json"
 )
 
-// sampling is what chat and completions share: what is asked for, apart from the prompt.
+// sampling holds the request fields, other than the prompt, that chats and completions share.
 type sampling struct {
 	Model               string         `json:"model"`
 	RequestID           string         `json:"request_id"`
@@ -27,10 +27,11 @@ type streamOptions struct {
 	ContinuousUsageStats bool `json:"continuous_usage_stats"`
 }
 
-// maxChoices bounds n times the prompts of one request.
+// maxChoices is the limit for n times the number of prompts in one request.
 const maxChoices = 128
 
-// generationRequest checks the common members and turns them into the common part of a generationRequest.
+// generationRequest validates the common fields and converts them into a generationRequest without
+// a prompt.
 func (c *call) generationRequest(p sampling) (generationRequest, error) {
 	model, err := c.model(p.Model)
 	if err != nil {
@@ -70,7 +71,7 @@ func (p sampling) continuousUsage() bool {
 	return p.includeUsage() && p.StreamOptions.ContinuousUsageStats
 }
 
-// usage is how chat and completions count.
+// usage is the token usage of chats and completions.
 type usage struct {
 	PromptTokens            int            `json:"prompt_tokens"`
 	TotalTokens             int            `json:"total_tokens"`
@@ -108,8 +109,8 @@ func encode(v any) string {
 	return string(text)
 }
 
-// content reads a message's content: text, null, or a list of parts. Parts that are no text count as their own JSON, so that
-// another image is another prompt.
+// content reads a message's content: text, null, or a list of parts. A non-text part is rendered as
+// its JSON, so that different images give different prompts.
 func content(raw json.RawMessage) (string, error) {
 	if len(raw) == 0 || string(raw) == "null" {
 		return "", nil
@@ -150,7 +151,7 @@ func contentPart(raw json.RawMessage) (string, error) {
 	return compact(raw), nil
 }
 
-// tool is a function that the client offers, whatever API it came by.
+// tool is a function that the client offers, in any of the APIs.
 type tool struct {
 	Name   string
 	Schema []byte
@@ -205,8 +206,8 @@ func pickTool(list []tool, name string) (*tool, error) {
 	return nil, badRequest("tool_choice", "The tool specified in `tool_choice` does not match any of the specified `tools`")
 }
 
-// fillSchema writes a call's arguments: for the i-th required member of a JSON schema the first of
-// its enum, or else what value returns.
+// fillSchema generates a tool call's arguments. The i-th required property of the JSON schema gets
+// the first value of its enum, or else the result of value.
 func fillSchema(schema []byte, value func(i int, name string, kind any) any) string {
 	var s struct {
 		Properties map[string]struct {

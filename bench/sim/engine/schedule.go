@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// batch sums up the step that is being put together.
+// batch accumulates the totals of the step that is being planned.
 type batch struct {
 	start    time.Duration
 	budget   int // tokens left
@@ -19,7 +19,7 @@ type batch struct {
 	loading  int // sequences that wait for the CPU tier
 }
 
-// decode has the step check so many tokens of s, and write the accepted ones.
+// decode adds s to the step, which verifies `checked` tokens and generates `accepted` of them.
 func (b *batch) decode(s *seq, checked, accepted int) {
 	s.chunk = accepted
 	b.budget -= checked
@@ -36,8 +36,9 @@ func (b *batch) cost(p Profile) time.Duration {
 	return p.decodeCost(b.checked, b.context) + experts + b.prompts
 }
 
-// prefill gives s its next chunk. The blocks it fills can be hit from now on, also by others in the same step, as in vLLM. It returns
-// false if too few blocks are free. That takes vLLM's checkpoints, for without them s has all blocks of its prompt.
+// prefill gives s its next chunk. The blocks it fills can be hit from now on, also by others in the
+// same step, as in vLLM. It returns false if too few blocks are free. That can happen only with
+// vLLM's checkpoints, since otherwise s already holds all blocks of its prompt.
 func (e *Engine) prefill(b *batch, s *seq) bool {
 	chunk := e.stopAtCheckpoint(s, min(s.target-s.computed, b.budget, cmp.Or(e.p.MaxChunkTokens, b.budget)))
 	if !e.grow(s, chunk) {
@@ -78,10 +79,11 @@ func (e *Engine) schedule(b *batch, s *seq) bool {
 	return e.prefill(b, s)
 }
 
-// idleStep is how often an engine looks at its queue while all its requests wait for the CPU tier.
+// idleStep is how often an engine polls its queue while all its requests wait for the CPU tier.
 const idleStep = time.Millisecond
 
-// plan puts together what begins at t: running requests first, in order, then the queue as far as budget and blocks go.
+// plan schedules the step that begins at t: first the running requests, in order, and then queued
+// requests while the token budget and the free blocks last.
 func (e *Engine) plan(t time.Duration) {
 	e.arrive(t)
 	b := batch{start: t, budget: e.p.MaxBatchedTokens}
@@ -111,8 +113,8 @@ func (e *Engine) arrive(t time.Duration) {
 	e.pending = slices.Delete(e.pending, 0, n)
 }
 
-// continueRunning gives each running request its tokens. A request that needs a block when none is left drives out the one
-// admitted last, which will compute everything again.
+// continueRunning schedules each running request's tokens. A request that needs a block when none
+// is free preempts the most recently admitted request, which must then recompute everything.
 func (e *Engine) continueRunning(b *batch) (preempted bool) {
 	for i := 0; i < len(e.running); i++ {
 		s := e.running[i]
@@ -138,7 +140,8 @@ func (e *Engine) continueRunning(b *batch) (preempted bool) {
 	return preempted
 }
 
-// grow makes room for so many more tokens of s.
+// grow allocates blocks for the given number of additional tokens of s. It returns false if too few
+// are free.
 func (e *Engine) grow(s *seq, tokens int) bool {
 	if e.checkpoints.sharesPool() {
 		return e.growGroups(s, s.computed-s.lastChunk, s.computed, s.computed+tokens)
@@ -165,7 +168,7 @@ func (e *Engine) preemptLast() {
 	e.stats.Preemptions++
 }
 
-// leave takes back what a running request holds.
+// leave releases everything that a running request holds.
 func (e *Engine) leave(s *seq) {
 	if e.slots != nil {
 		e.slots.release(s, e.p.BlockTokens)
@@ -185,8 +188,8 @@ func (e *Engine) leave(s *seq) {
 	e.stuck = false
 }
 
-// admit starts requests from the queue's head. One that does not fit blocks those behind it, and is looked at again when a
-// request has left.
+// admit starts requests from the head of the queue. A request that does not fit holds up the rest,
+// and is retried when another request has left.
 func (e *Engine) admit(b *batch) {
 	n := 0
 	for n < len(e.waiting) && b.budget > 0 && len(e.running) < e.p.MaxSeqs && !e.stuck {
@@ -207,14 +210,15 @@ func (e *Engine) admit(b *batch) {
 		}
 		e.running = append(e.running, s)
 		if waits := e.beginLoad(b, s); !waits {
-			e.prefill(b, s) // reserve has seen to it that the blocks are free
+			e.prefill(b, s) // reserve has checked that the blocks are free
 		}
 	}
 	e.waiting = slices.Delete(e.waiting, 0, n)
 }
 
-// reserve pins what the cache has of s, and makes room for the rest of what is to be computed. At least one token is always left
-// to compute, for there must be something to sample from. It returns false, and takes nothing, if too few blocks are free.
+// reserve pins the cached prefix of s, and allocates blocks for the rest of its prompt. At least
+// one token is always computed, to get the logits for sampling. It returns false, and allocates
+// nothing, if too few blocks are free.
 func (e *Engine) reserve(s *seq) bool {
 	unit := e.p.BlockTokens
 	s.held = slices.Grow(s.held[:0], e.p.blocksFor(s.PromptTokens+s.OutputTokens))
@@ -225,11 +229,11 @@ func (e *Engine) reserve(s *seq) bool {
 	chain := s.chain(unit)
 	found, idle := e.pool.find(s.held, chain, limit)
 	h := e.hitOf(chain[:min(limit, len(chain))], len(found))
-	if h.onGPU < len(found) { // what is computed again gets blocks of its own
+	if h.onGPU < len(found) { // recomputed tokens get their own blocks
 		found, idle = e.pool.find(s.held, chain, h.onGPU)
 	}
 	fetched := 0
-	if !s.admitted { // after a preemption they are gone
+	if !s.admitted { // after a preemption, the fetched tokens are gone
 		fetched = min(s.Fetched, s.target-1)
 	}
 	states := e.statesToAdmit(s, chain[:len(found)], max(h.end*unit, fetched))
@@ -251,8 +255,9 @@ func (e *Engine) reserve(s *seq) bool {
 	return true
 }
 
-// hold pins the blocks that were found of a chain, and takes those for the rest of the prompt of s. With vLLM's checkpoints, it takes
-// only those for what is loaded or fetched, and each step takes its own.
+// hold pins the cached blocks in found, and allocates blocks for the rest of the prompt of s. With
+// vLLM's checkpoints, it allocates only for loaded or fetched tokens, and each step allocates its
+// own blocks.
 func (e *Engine) hold(s *seq, chain []uint64, found []int32) {
 	for _, i := range found {
 		e.pool.pin(i)
@@ -280,8 +285,9 @@ func (e *Engine) countAdmission(s *seq) {
 	e.stats.CachedTokens += uint64(s.cached)
 }
 
-// run is one step, or several that differ only in that each decoding sequence has grown by a token: step k costs
-// first + (k-1)*grow. Nothing but time tells such steps apart, so they need not be taken one by one.
+// run is one step, or several that differ only in that each decoding sequence has grown by a token:
+// step k costs first + (k-1)*grow. Such steps differ only in duration, so they need not be
+// simulated one by one.
 type run struct {
 	start       time.Duration
 	first, grow time.Duration
@@ -289,18 +295,19 @@ type run struct {
 	done        int // steps whose tokens have been accounted
 }
 
-// end is when the first k steps are over.
+// end returns the time at which the first k steps are over.
 func (r *run) end(k int) time.Duration {
 	n := time.Duration(k)
 	return r.start + n*r.first + r.grow*(n*(n-1)/2)
 }
 
-// ended is how many steps are over at now.
+// ended returns how many steps are over at now.
 func (r *run) ended(now time.Duration) int {
 	return r.done + sort.Search(r.steps-r.done, func(i int) bool { return r.end(r.done+i+1) > now })
 }
 
-// cutAt shortens the run so that it ends with the first step that ends at or after t, and after all that clock has seen.
+// cutAt shortens the run so that it ends with the first step that ends at or after t, but not
+// before the step that is in progress at clock.
 func (r *run) cutAt(t, clock time.Duration) {
 	if r.steps <= 1 {
 		return
@@ -309,13 +316,13 @@ func (r *run) cutAt(t, clock time.Duration) {
 	r.steps = min(r.steps, max(k, r.ended(clock)+1))
 }
 
-// extend lets a step in which everything decodes go on for as long as nothing can change: until a request has its last token,
-// one arrives, or blocks run short.
+// extend turns a decode-only step into a run that lasts as long as the batch cannot change: until a
+// request finishes, a request arrives, or blocks run short.
 func (e *Engine) extend(b batch) {
 	m := e.maxRun
 	for _, s := range e.running {
 		m = min(m, s.remaining())
-		if e.checkpoints.sharesPool() && s.computed == s.target { // the next step frees what its prompt has passed
+		if e.checkpoints.sharesPool() && s.computed == s.target { // the next step frees the checkpoint blocks that its prefill has moved past
 			m = 1
 		}
 	}
@@ -332,8 +339,8 @@ func (e *Engine) extend(b batch) {
 	}
 }
 
-// untilChange is how many steps of decode there are up to the next one that changes the cache: by a block that was taken when it
-// was planned, or by one that it fills.
+// untilChange returns the number of decode steps up to and including the next one that changes the
+// cache, either by evicting a block when it was planned or by filling one.
 func (e *Engine) untilChange() int {
 	if len(e.journal.changes) > 0 {
 		return 1
@@ -357,7 +364,7 @@ func (e *Engine) growth(m int) int {
 	return n
 }
 
-// progress accounts the steps of an unfinished run that are over, for callers that want each token.
+// progress accounts for the finished steps of an unfinished run, for callers that want each token.
 func (e *Engine) progress(now time.Duration, emit func(Event)) {
 	if !e.tokens {
 		return
@@ -375,8 +382,9 @@ func (e *Engine) progress(now time.Duration, emit func(Event)) {
 	}
 }
 
-// catchUp gives the cache the state that single steps would have left at e.clock: the steps of the run that are over are accounted, and the
-// one under way has its blocks. extend has made sure that those are free.
+// catchUp brings the cache to the state that single steps would have produced at e.clock: it
+// accounts for the run's finished steps, and allocates the current step's blocks. extend has
+// checked that those blocks are free.
 func (e *Engine) catchUp() {
 	if e.run.steps <= 1 {
 		return
@@ -389,7 +397,8 @@ func (e *Engine) catchUp() {
 	}
 }
 
-// finish accounts the rest of the run, reports it, and lets those go that are done or cancelled.
+// finish accounts for the rest of the run, emits its events, and removes the requests that are done
+// or cancelled.
 func (e *Engine) finish(end time.Duration, emit func(Event)) {
 	e.account(e.run.steps - e.run.done)
 	for _, s := range e.running {
@@ -439,7 +448,8 @@ func (e *Engine) report(s *seq, at time.Duration, emit func(Event)) {
 	emit(ev)
 }
 
-// account books k steps: prompt chunks (then k is 1) and decoded tokens with the blocks they need and fill.
+// account applies the effects of k steps: prompt chunks (k is then 1), decoded tokens, and the
+// blocks that they allocate and fill.
 func (e *Engine) account(k int) {
 	e.stats.Steps += uint64(k)
 	for i, s := range e.running {
@@ -471,15 +481,16 @@ func (e *Engine) sampled(s *seq, k int) {
 	e.stats.OutputTokens += uint64(k)
 }
 
-// mark is a block to take or to name in the course of a run. Several requests do so in the order of the steps, as they would if
-// each step were taken by itself.
+// mark is a block allocation or a cache insertion that is due during a run. Marks are sorted so
+// that they are applied in the same order as with single steps.
 type mark struct {
-	order int32 // twice the step, plus one for naming, which comes after the step
+	order int32 // twice the step's number, plus one for a cache insertion, which follows the step
 	index int32 // of the request in the batch
 	at    int32 // the request's block; for growGroups, its token
 }
 
-// markDecode lists the blocks that s, at that index in the batch, takes and completes while it decodes k tokens.
+// markDecode adds marks for the blocks that s allocates and fills while it decodes k tokens. index
+// is the position of s in the batch.
 func (e *Engine) markDecode(index int, s *seq, k int) {
 	unit := e.p.BlockTokens
 	if e.checkpoints.sharesPool() {
@@ -494,7 +505,7 @@ func (e *Engine) markDecode(index int, s *seq, k int) {
 	}
 }
 
-// fill takes and names the blocks that markDecode has listed, in the order of the steps.
+// fill allocates and caches the blocks that markDecode has marked, in step order.
 func (e *Engine) fill() {
 	slices.SortStableFunc(e.marks, func(a, b mark) int {
 		return cmp.Or(cmp.Compare(a.order, b.order), cmp.Compare(a.index, b.index))
@@ -512,7 +523,7 @@ func (e *Engine) fill() {
 	e.marks = e.marks[:0]
 }
 
-// name is for a block of s that is full. It caches the block, and a checkpoint if one is due there.
+// name caches block i of s, which has just been filled, and saves a checkpoint if one is due there.
 func (e *Engine) name(s *seq, i int) {
 	if e.stateSlots != nil {
 		if i+1 == s.hit.junction {
@@ -526,7 +537,7 @@ func (e *Engine) name(s *seq, i int) {
 	}
 }
 
-// cacheBlock makes a full block of s known by its hash.
+// cacheBlock caches a full block of s under its hash.
 func (e *Engine) cacheBlock(s *seq, i int) {
 	h, ok := s.hash(i, s.PromptTokens/e.p.BlockTokens)
 	switch {

@@ -8,13 +8,15 @@ import (
 	"strings"
 )
 
-// A user's text may order what the model does, so that an agent runs through a session of several turns:
+// A user's message can contain a script that controls the model, so that an agent runs a session of
+// several turns:
 //
 //	SCRIPT /tmp/session-1 read run write
 //
-// The engine answers with a call of a tool for each step, one after the other, and then with text. It counts the results of tools
-// since that text, so it keeps no state and any engine can take any turn. The folder, in which the files of the calls lie, is the
-// session's name. The step "long" is a text that streams for minutes.
+// The engine responds with one tool call per step, in order, and then with text. It finds the
+// current step by counting the tool results since the script, so it keeps no state and any engine
+// can serve any turn. The directory holds the files of the tool calls, and also identifies the
+// session. The step "long" is a text response that streams for minutes.
 const scriptMark = "SCRIPT "
 
 // longAnswer is the length of a long text in tokens, if the context has room for it.
@@ -22,12 +24,12 @@ const longAnswer = 100_000
 
 // Turn is one request of a scripted session, without any of its text.
 type Turn struct {
-	Session  string `json:"session"` // the folder
+	Session  string `json:"session"` // the script's directory
 	Model    string `json:"model"`
 	Tools    int    `json:"tools"`    // that the client offers
 	Messages int    `json:"messages"` // in the conversation so far
-	Step     int    `json:"step"`     // results of tools since the order
-	Calls    string `json:"calls"`    // the tool that the answer calls, "" for none
+	Step     int    `json:"step"`     // tool results since the script
+	Calls    string `json:"calls"`    // the tool that the response calls, "" for none
 }
 
 // scriptTools are the names under which agents offer tools for a step, in lower case.
@@ -37,8 +39,9 @@ var scriptTools = map[string][]string{
 	"run":   {"bash", "shell", "exec_command", "shell_command", "run_shell_command"},
 }
 
-// follow has the answer do what the last order in the conversation says. Without an order the answer is text. What agents allow
-// for the answer's length is far more than it needs.
+// follow sets up the response according to the last script in the conversation. Without a script,
+// the response is text. It ignores max_tokens, because agents allow far more tokens than the
+// response needs.
 func (c *call) follow(w *generationRequest, messages []message, offered []tool) {
 	if c.s.cfg.Turns == nil {
 		return
@@ -69,7 +72,8 @@ func (c *call) follow(w *generationRequest, messages []message, offered []tool) 
 	c.s.cfg.Turns(turn)
 }
 
-// readOrder reads the folder and the steps. What agents put around the user's text is no step.
+// readOrder parses a script's directory and steps. It ignores the text that agents put around the
+// user's message.
 func readOrder(order string) (folder string, steps []string) {
 	order, _, _ = strings.Cut(order, "\n")
 	words := strings.FieldsFunc(order, func(r rune) bool { return r <= ' ' || r == '"' || r == '<' })
@@ -85,7 +89,7 @@ func readOrder(order string) (folder string, steps []string) {
 	return words[0], steps
 }
 
-// toolFor finds the tool for a step. An agent without one for files has its shell for them.
+// toolFor finds the tool for a step. If the agent has no file tool, its shell tool is used.
 func toolFor(step string, offered []tool) *tool {
 	for _, names := range [][]string{scriptTools[step], scriptTools["run"]} {
 		for i := range offered {
@@ -97,7 +101,8 @@ func toolFor(step string, offered []tool) *tool {
 	return nil
 }
 
-// scriptArguments fills in what a tool's schema requires, by the names of its members.
+// scriptArguments fills in the required arguments of a tool, guessing their meaning from their
+// names.
 func scriptArguments(schema json.RawMessage, step string, turn Turn) string {
 	file, command := turn.Session+"/notes.txt", "cat notes.txt"
 	if step == "write" {

@@ -8,8 +8,9 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// What agents send in each API: an order, what they put behind it, and a tool's result.
-func TestAnOrderInTheTextDecidesWhatIsCalled(t *testing.T) {
+// Each case has what agents send in that API: a script, the text that they append to it, and a tool
+// result.
+func TestScriptInThePromptSelectsTheToolCalls(t *testing.T) {
 	const order = "<context/>\n\"SCRIPT /tmp/s read run\" and stop\n<reminder>nothing</reminder>"
 	members := m{"file_path": m{"type": "string"}, "cmd": m{"type": "string"}, "limit": m{"type": "integer"}}
 	need := func(name string) m { return m{"type": "object", "properties": members, "required": []string{name}} }
@@ -45,7 +46,7 @@ func TestAnOrderInTheTextDecidesWhatIsCalled(t *testing.T) {
 				for step, want := range []string{"/notes.txt", "cat notes.txt", ""} {
 					text, _ := json.Marshal(object(t, ask(t, s, path, c.body)))
 					if path == "/v1/responses" && step == 0 {
-						want = "cat notes.txt" // it has a shell only
+						want = "cat notes.txt" // the agent has only a shell tool
 					}
 					if called := strings.Contains(string(text), "notes.txt"); called != (want != "") || !strings.Contains(string(text), want) {
 						t.Errorf("step %d: %s, want a call with %q", step, text, want)
@@ -60,7 +61,7 @@ func TestAnOrderInTheTextDecidesWhatIsCalled(t *testing.T) {
 	}
 }
 
-func TestTextOrdersNothingUnlessItIsSwitchedOn(t *testing.T) {
+func TestScriptsAreIgnoredUnlessEnabled(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		body := chatBody(user("SCRIPT /tmp/s run"))
 		body["tools"] = []any{m{"type": "function", "function": m{"name": "bash"}}}

@@ -18,41 +18,48 @@ import (
 type ServerConfig struct {
 	// Model is the name it serves; "sim" by default. It labels the metrics.
 	Model string
-	// Models are further names. Each has a cache of its own content within the same memory, and is an adapter in events.
+	// Models are additional model names. They share the cache's memory but not its content, and KV
+	// events report them as LoRA adapters.
 	Models []string
 	// Profile is the engine; Profile8B by default.
 	Profile Profile
-	// Speedup is how many seconds of the engine pass in one of the clock; 1 by default. Above about 200 the steps of a batch are
-	// shorter than the shell's own work and latencies say more about the shell than about the engine.
+	// Speedup is the number of simulated seconds per real second; 1 by default. Above about 200,
+	// steps are shorter than the HTTP server's own work, which then dominates the latencies.
 	Speedup float64
-	// MaxModelLen is the longest prompt and answer together; 131,072 tokens by default, and never more than the cache holds.
+	// MaxModelLen is the maximum context length; 131,072 tokens by default, and never more than the
+	// cache holds.
 	MaxModelLen int
-	// MaxBodyBytes bounds a request's body; 64 MiB by default. A longer Content-Length is refused before the body is read, and the
-	// connection is closed.
+	// MaxBodyBytes bounds a request's body; 64 MiB by default. A longer Content-Length is rejected
+	// before the body is read, and the connection is closed.
 	MaxBodyBytes int64
-	// Ranks is how many data-parallel engines stand behind the address, each as Profile describes it; 1 by default.
+	// Ranks is the number of data-parallel engines at the server's address, each with the given
+	// Profile; 1 by default.
 	Ranks int
-	// OffloadBlocks is the size of each rank's CPU tier, which events announce by placeholders. 0: none.
+	// OffloadBlocks is the size of each rank's CPU tier, or 0 for none. Its KV events carry block
+	// hashes but no tokens.
 	OffloadBlocks int
-	// CPUTier replaces OffloadBlocks by a multiple of the GPU's blocks. The metrics tell the size of this tier. 0: none.
+	// CPUTier, if not 0, overrides OffloadBlocks with this multiple of the GPU's blocks. The
+	// metrics then report the tier's size.
 	CPUTier float64
-	// Seed changes all answers.
+	// Seed changes all responses.
 	Seed uint64
-	// MarkEnds makes a full stop the last byte of every whole text, so that IsWhole can tell it from one that was cut.
+	// MarkEnds ends every complete text with a full stop, so that IsWhole can distinguish it from a
+	// truncated one.
 	MarkEnds bool
-	// Turns has users' texts order what the model does, as script.go says, and is told of each such request, from any goroutine.
-	// nil: no text orders anything.
+	// Turns enables scripts in users' messages (see script.go). It is called for each scripted
+	// request, from any goroutine. If it is nil, scripts are ignored.
 	Turns func(Turn)
-	// Events announce what the cache holds. By default they do not.
+	// Events configures KV events, which are off by default.
 	Events Events
 	// ListenEvents binds the sockets of Events. By default they are TCP or Unix sockets.
 	ListenEvents func(ctx context.Context, network, address string) (net.Listener, error)
-	// Transfer lets it take legs of split requests. By default it takes none.
+	// Transfer enables disaggregated prefill, which is off by default.
 	Transfer Transfer
-	// SGLang makes it play that engine in place of vLLM. A fabric of SGLangRooms implies it.
+	// SGLang makes the server imitate SGLang instead of vLLM. A fabric of SGLangRooms implies it.
 	SGLang *SGLang
-	// LlamaCpp makes it play that engine, with Profile.MaxSeqs slots that share one context. Answers keep vLLM's members.
-	// It does not go with SGLang, Ranks, a CPU tier, Attention, Checkpoints or Events.
+	// LlamaCpp makes the server imitate llama.cpp, with Profile.MaxSeqs slots that share one
+	// context. Responses keep vLLM's fields. It cannot be combined with SGLang, Ranks, a CPU tier,
+	// Attention, Checkpoints or Events.
 	LlamaCpp bool
 	// Attention gives the model linear attention or sliding windows, with the cache, metrics and events that the engine has for such
 	// a model. Profile.KVTokens is then the size that the engine logs, so what fits with full attention still fits. In vLLM, linear
@@ -60,13 +67,13 @@ type ServerConfig struct {
 	Attention Attention
 	// Checkpoints describes such layers in detail, in place of Attention. Profile.KVTokens is then the pool of all groups.
 	Checkpoints Checkpoints
-	// NoKVCache gives it vLLM's metrics for a model such as BERT: one block, which is never in use. Profile.KVTokens should hold
-	// a few steps' tokens.
+	// NoKVCache gives the server vLLM's metrics for a model such as BERT: one block, which is never
+	// in use. Profile.KVTokens should hold a few steps' tokens.
 	NoKVCache bool
-	// Owners are the names that OwnerHeader may give.
+	// Owners are the allowed values of OwnerHeader.
 	Owners []string
-	// Lockstep makes its ranks step together, and with the ranks of other servers that have the
-	// same one. nil: each steps by itself.
+	// Lockstep makes the server's ranks step together, and with the ranks of other servers that
+	// have the same Lockstep. If it is nil, each rank steps independently.
 	Lockstep *Lockstep
 }
 
@@ -106,7 +113,7 @@ func (c ServerConfig) withDefaults() ServerConfig {
 	return c
 }
 
-// layout returns the layout of a configuration that has its defaults.
+// layout returns the cache layout. The configuration's defaults must have been applied.
 func (c *ServerConfig) layout() Layout {
 	return Layout{Profile: c.Profile, Checkpoints: c.Checkpoints, MaxModelLen: c.MaxModelLen}
 }
@@ -127,13 +134,13 @@ type Server struct {
 
 	*rank    // the first of ranks
 	ranks    []*rank
-	balanced atomic.Uint64 // requests that named no rank
+	balanced atomic.Uint64 // counts the requests that specified no rank
 
 	// These hold requests back while the engine sleeps, is paused, or takes new weights.
 	asleep, paused, updating gate
 
 	terminating atomic.Bool // the API server has got SIGTERM
-	coreLost    atomic.Bool // it knows that its core, vLLM's engine process, has ended
+	coreLost    atomic.Bool // the API server knows that its core, vLLM's engine process, has ended
 }
 
 // NewServer returns a server that has not been started.
@@ -148,16 +155,16 @@ func NewServer(cfg ServerConfig) *Server {
 	return s
 }
 
-// Start begins the engine's time. It ends with ctx or with Close, whichever is first. A second call does nothing. Events are
-// published only if OpenEvents has been called.
+// Start starts the engine's clock. The engine runs until ctx ends or Close is called. A second call
+// does nothing. Events are published only if OpenEvents has been called.
 func (s *Server) Start(ctx context.Context) {
 	for _, r := range s.ranks {
 		r.driver.launch(ctx)
 	}
 }
 
-// Close stops the engine as if it had been killed: answers in the making are cut off. It waits for
-// the engine's goroutine and for the goroutines of the event sockets.
+// Close stops the engine as if it had been killed: responses in progress are disconnected. It waits
+// for the engine's goroutine and for the goroutines of the event sockets.
 func (s *Server) Close() {
 	for _, r := range s.ranks {
 		r.driver.close()
@@ -165,24 +172,26 @@ func (s *Server) Close() {
 	}
 }
 
-// Live is how many requests wait for the engine or for the rest of their answer.
+// Live returns the number of requests in flight, whether queued or running.
 func (s *Server) Live() int { return s.state().Live }
 
 // Cancelled is how many requests ended because their client left.
 func (s *Server) Cancelled() int { return s.state().Cancelled }
 
-// Inspect runs f on each rank's engine between two steps. f must not keep it, nor submit to it.
+// Inspect calls f with each rank's engine between two steps. f must not retain the engine or submit
+// requests to it.
 func (s *Server) Inspect(f func(*Engine)) {
 	for _, r := range s.ranks {
 		r.driver.inspect(f)
 	}
 }
 
-// uvicorn closes a connection that has been idle for so long.
+// keepAlive is the idle time after which uvicorn closes a connection.
 const keepAlive = 5 * time.Second
 
-// Serve starts s and serves it on ln until ctx ends, with vLLM's keep-alive. Then connections are cut, as by a kill. An engine that
-// comes back is another Server on a listener of the same address, with the same endpoints for its events.
+// Serve starts s and serves it on ln until ctx ends, with vLLM's keep-alive. Then it closes all
+// connections, as if the process were killed. To simulate a restart, serve a new Server on a
+// listener of the same address, with the same endpoints for its events.
 func Serve(ctx context.Context, ln net.Listener, s *Server) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -288,10 +297,10 @@ func (s *Server) modelCards() []modelCard {
 	return cards
 }
 
-// version is what the server calls itself; its responses have the shapes of vLLM 0.32.
+// version is the vLLM version that the server reports, and whose response formats it uses.
 const version = "0.32.0"
 
-// addPlainRoutes adds what is answered without the engine's work.
+// addPlainRoutes adds the routes that do not use the engine.
 func (s *Server) addPlainRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("GET /v1/models", s.plain(func(*call) (any, error) {
 		return map[string]any{"object": "list", "data": s.modelCards()}, nil
@@ -344,7 +353,7 @@ func (s *Server) health(w http.ResponseWriter, _ *http.Request) {
 	}
 }
 
-// addHooks adds what only a simulated engine has: tests order faults and look inside.
+// addHooks adds the /sim/ routes, through which tests inject faults and inspect the engine.
 func (s *Server) addHooks(mux *http.ServeMux) {
 	mux.HandleFunc("POST /sim/fail", s.plain(func(c *call) (any, error) {
 		var o order
@@ -388,13 +397,13 @@ func (s *Server) addHooks(mux *http.ServeMux) {
 
 var done = json.RawMessage(`{"ok":true}`)
 
-// State is what GET /sim/state answers: sums over the ranks, and their mean KVUsage.
+// State is the response of GET /sim/state: sums over the ranks, and their mean KVUsage.
 type State struct {
 	Live         int     `json:"live"`
 	Cancelled    int     `json:"cancelled"`
 	Running      int     `json:"running"`
 	Waiting      int     `json:"waiting"`
-	Queued       int     `json:"queued"` // of those, the ones that a step left behind
+	Queued       int     `json:"queued"` // the waiting requests that the last step could not admit
 	Blocks       int     `json:"blocks"`
 	CachedBlocks int     `json:"cached_blocks"`
 	KVUsage      float64 `json:"kv_usage"`
@@ -425,7 +434,8 @@ func (s *Server) addLlamaCppRoutes(mux *http.ServeMux) {
 	}))
 }
 
-// llamaCppMetrics has no gauge of the memory. A prompt's uncached tokens count at its first token, and an answer counts at its end.
+// llamaCppMetrics writes llama.cpp's metrics, which have no memory gauge. A prompt's uncached
+// tokens are counted at its first token, and output tokens at the end of the response.
 func (s *Server) llamaCppMetrics(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4")
 	write := func(name, kind string, value any) {
@@ -439,8 +449,8 @@ func (s *Server) llamaCppMetrics(w http.ResponseWriter, _ *http.Request) {
 	write("requests_deferred", "gauge", shown.queued)
 }
 
-// llamaCppTimings returns the member with which llama.cpp ends each choice of a stream, without its times. It is empty for other
-// chunks and other engines.
+// llamaCppTimings returns the JSON field with which llama.cpp ends each choice of a stream, without
+// its times. It is empty for other chunks and other engines.
 func (s *Server) llamaCppTimings(j *job) string {
 	if !s.cfg.LlamaCpp || !j.done {
 		return ""

@@ -13,8 +13,8 @@ import (
 	"strings"
 )
 
-// SGLang makes a server answer as SGLang 1.0.1 does: its routes, metrics, events, keys and ways of refusing. Successful answers
-// of the vendors' APIs and of /tokenize keep vLLM's members.
+// SGLang makes a server imitate SGLang 1.0.1: its routes, metrics, events, API keys and errors.
+// Successful responses of the OpenAI and Anthropic APIs and of /tokenize keep vLLM's fields.
 type SGLang struct {
 	// APIKey is --api-key, and AdminKey is --admin-api-key. "": none.
 	APIKey, AdminKey string
@@ -29,7 +29,7 @@ const (
 	flushPath            = "/flush_cache"
 )
 
-// playsSGLang reports whether the server answers as SGLang.
+// playsSGLang reports whether the server imitates SGLang.
 func (s *Server) playsSGLang() bool { return s.cfg.SGLang != nil }
 
 func (s *Server) addSGLangRoutes(mux *http.ServeMux) {
@@ -51,8 +51,8 @@ func (s *Server) addSGLangRoutes(mux *http.ServeMux) {
 	}
 }
 
-// checkKey returns the status with which a request is refused for its key, or 0. With an admin key, control requests take that
-// one alone. Without one, weights can't be changed.
+// checkKey returns the status with which a request is rejected for its key, or 0. If an admin key
+// is set, control requests accept only that key. Without one, weights can't be changed.
 func (c *SGLang) checkKey(r *http.Request) int {
 	want := c.APIKey
 	switch path := r.URL.Path; {
@@ -69,13 +69,14 @@ func (c *SGLang) checkKey(r *http.Request) int {
 	return 0
 }
 
-// modelInfo answers GET /model_info, where SGLang tells its role.
+// modelInfo serves GET /model_info, where SGLang reports its disaggregation role.
 func (c *call) modelInfo() (any, error) {
 	mode := cmp.Or(string(c.s.cfg.Transfer.Role), "null")
 	return map[string]any{"model_path": c.s.cfg.Model, "is_generation": true, "disaggregation_mode": mode}, nil
 }
 
-// serverInfo answers GET /server_info. It names the first rank's event ports, so several ranks need ports other than 0.
+// serverInfo serves GET /server_info. It reports only the first rank's event ports, so several
+// ranks need ports other than 0.
 func (c *call) serverInfo() (any, error) {
 	cfg := &c.s.cfg
 	info := map[string]any{
@@ -130,7 +131,8 @@ func shareCachedTokens(jobs []*job) {
 
 const responsesPath = "/v1/responses"
 
-// schedulerRefusals are the faults by which SGLang's scheduler drops a request. A stream has sent its status 200 by then.
+// schedulerRefusals are the errors with which SGLang's scheduler drops a request. A stream has sent
+// its status 200 by then.
 var schedulerRefusals = map[string]*apiError{
 	failFullQueue:      {Status: http.StatusServiceUnavailable, Message: "The request queue is full."},
 	failWaitingTimeout: {Status: http.StatusServiceUnavailable, Message: "Request waiting timeout reached."},
@@ -141,7 +143,7 @@ func sglangTooLong(prompt, limit int) *apiError {
 		"length is %[2]d tokens on this server. Use a shorter input or enable --allow-auto-truncate.", prompt, limit)
 }
 
-// flat is the error as SGLang's chats and completions have it.
+// flat returns the error in the format of SGLang's chats and completions.
 func (e *apiError) flat() map[string]any {
 	kind := e.Kind
 	if e.Status >= http.StatusInternalServerError {
@@ -150,7 +152,8 @@ func (e *apiError) flat() map[string]any {
 	return map[string]any{"object": "error", "message": e.Message, "type": kind, "param": nil, "code": e.Status}
 }
 
-// refuseAsSGLang answers with an error. Three of the APIs tell a streamed request of its mistake inside the stream.
+// refuseAsSGLang sends an error response. For an invalid streaming request, three of the APIs send
+// the error inside the stream.
 func (c *call) refuseAsSGLang(e *apiError) {
 	path, mistake := c.r.URL.Path, e.Status == http.StatusBadRequest
 	switch {
@@ -171,7 +174,7 @@ func (c *call) refuseAsSGLang(e *apiError) {
 // failAsSGLang queues the events that end a stream with an error.
 func (st *stream) failAsSGLang(e *apiError) {
 	switch path := st.c.r.URL.Path; {
-	case st.c.anthropic: // it wraps the error in a whole message
+	case st.c.anthropic: // SGLang wraps the error in a complete message
 		if !st.begun {
 			st.event("message_start", `{"type":"message_start","message":{"type":"message","role":"assistant","content":[]}}`)
 		}
@@ -182,7 +185,7 @@ func (st *stream) failAsSGLang(e *apiError) {
 		st.event("response.failed", `{"type":"response.failed","response":{"object":"response","status":"failed","output":[],`,
 			`"error":{"code":"server_error","message":`, encode(e.Message), `}}}`)
 		return
-	case path == generatePath && e.Status >= http.StatusInternalServerError: // it looks like an empty answer
+	case path == generatePath && e.Status >= http.StatusInternalServerError: // looks like an empty response
 		reason := map[string]any{"type": "abort", "status_code": e.Status, "message": e.Message}
 		st.event("", `{"text":"","output_ids":[],"meta_info":{"finish_reason":`, encode(reason), `,"completion_tokens":0}}`)
 	default:
@@ -193,7 +196,7 @@ func (st *stream) failAsSGLang(e *apiError) {
 
 const generatePath = "/generate"
 
-// steering is what SGLang reads of every body, whichever its API.
+// steering holds the fields that SGLang reads from the body of every API.
 type steering struct {
 	Stream bool   `json:"stream"`
 	Rank   *int   `json:"routed_dp_rank"`
@@ -204,12 +207,12 @@ type steering struct {
 func (c *call) readSteering() error {
 	raw, err := c.readBody()
 	c.r.Body = io.NopCloser(bytes.NewReader(raw))
-	_ = json.Unmarshal(raw, &c.steering) // the endpoint refuses a malformed body
+	_ = json.Unmarshal(raw, &c.steering) // the endpoint rejects a malformed body
 	return err
 }
 
-// namedRank returns the rank that the request asks for, or "". SGLang ignores the header at /generate, and a prefill engine
-// goes by the room unless it is told.
+// namedRank returns the rank that the request asks for, or "". SGLang ignores the header at
+// /generate, and a prefill engine derives the rank from the bootstrap room if none is specified.
 func (c *call) namedRank() string {
 	header := c.r.Header.Get("X-Data-Parallel-Rank")
 	switch {
@@ -223,7 +226,8 @@ func (c *call) namedRank() string {
 	return ""
 }
 
-// generate answers SGLang's own API, for one prompt. Each event of a stream has the whole text so far.
+// generate serves SGLang's own API, for one prompt. Each event of a stream has the whole text so
+// far.
 func (c *call) generate() error {
 	var q struct {
 		Text     json.RawMessage `json:"text"`
@@ -262,7 +266,7 @@ func (c *call) generate() error {
 	return st.flush()
 }
 
-// generated is the answer so far.
+// generated returns the /generate response with the text so far.
 func generated(id string, j *job) any {
 	j.fresh()
 	var reason any
@@ -277,7 +281,8 @@ func generated(id string, j *job) any {
 	}}
 }
 
-// sglangMetrics writes the metrics of each rank's scheduler, and counters for the whole server that move when a request ends.
+// sglangMetrics writes the metrics of each rank's scheduler, and counters for the whole server that
+// increase when a request ends.
 func (s *Server) sglangMetrics(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 	var ended Totals
@@ -308,10 +313,11 @@ func (s *Server) writeSGLangRanks(w io.Writer, byRank [][]family) {
 	}
 }
 
-// sglangWindowRatio is the size of SGLang's pool for windows over that for full attention, --swa-full-tokens-ratio.
+// sglangWindowRatio is the size of SGLang's sliding-window pool relative to its full-attention pool
+// (--swa-full-tokens-ratio).
 const sglangWindowRatio = 0.8
 
-// sglangPoolFamilies are the metrics that tell the sizes of one scheduler's pools. The metrics of
+// sglangPoolFamilies are the metrics that report the sizes of one scheduler's pools. The metrics of
 // linear states count slots.
 func (c *ServerConfig) sglangPoolFamilies(e *Engine) []family {
 	l := c.layout()
@@ -332,7 +338,8 @@ func (c *ServerConfig) sglangPoolFamilies(e *Engine) []family {
 	return families
 }
 
-// sglangFamilies are the metrics of one scheduler. Its counter moves with each step, so also with each chunk of a prompt.
+// sglangFamilies are the metrics of one scheduler. Its counter increases with each step, so also
+// with each chunk of a prompt.
 func sglangFamilies(e *Engine) []family {
 	return []family{
 		one("sglang:num_running_reqs", "gauge", "Running requests.", float64(e.logged.running)),
@@ -342,7 +349,7 @@ func sglangFamilies(e *Engine) []family {
 		{"sglang:realtime_tokens_total", "counter", "Tokens processed.", []sample{
 			{`,mode="prefill_compute"`, float64(e.stats.PrefillTokens)},
 			{`,mode="prefill_cache"`, float64(e.stats.CachedTokens)},
-			{`,mode="decode"`, float64(e.stats.OutputTokens - e.stats.FirstTokens)}, // a first token comes of a prefill step
+			{`,mode="decode"`, float64(e.stats.OutputTokens - e.stats.FirstTokens)}, // first tokens come from prefill steps
 		}},
 	}
 }

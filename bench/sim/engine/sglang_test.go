@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// sglangRequest returns the path and the body for the name of a recorded answer.
+// sglangRequest returns the path and the body of the request behind a recorded response's name.
 func sglangRequest(name, text string) (path string, body m) {
 	body = m{"model": "sim", "stream": strings.Contains(name, "stream")}
 	switch api, _, _ := strings.Cut(name, " "); api {
@@ -29,7 +29,7 @@ func sglangRequest(name, text string) (path string, body m) {
 	return path, body
 }
 
-// refusalMarks are the parts of a refusal by which a gateway can know it.
+// refusalMarks matches the parts of an error response by which a gateway can recognize it.
 var refusalMarks = regexp.MustCompile(`event: (error|response.failed|message_stop)|^data: \{"error"|\[DONE\]|"abort"|"server_error"|` +
 	`"status_code":503|"overloaded_error"|"503: |exceeds the maximum allowed length`)
 
@@ -68,7 +68,7 @@ func TestSGLangsRefusalsLookLikeRecordedOnes(t *testing.T) {
 	}
 }
 
-func TestSGLangTakesEachKeyForItsOwnRequests(t *testing.T) {
+func TestSGLangRequiresTheRightKeyForEachRoute(t *testing.T) {
 	s := started(t, ServerConfig{SGLang: &SGLang{APIKey: "user", AdminKey: "admin"}, Speedup: 1000})
 	for path, right := range map[string]string{generatePath: "user", flushPath: "admin", weightsPath: "admin"} {
 		for _, key := range []string{"", "user", "admin"} {

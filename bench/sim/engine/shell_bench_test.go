@@ -11,8 +11,8 @@ import (
 	"testing"
 )
 
-// BenchmarkStreams is the shell with its client in one process: streamed chats of 2 kB with 100 tokens of answer, 64 at a time,
-// on an engine at 50 times its speed. Nearly all of the time is net/http's.
+// BenchmarkStreams runs the HTTP server and its client in one process: streamed chats of 2 kB with
+// 100 output tokens, 64 at a time, at a speedup of 50. Nearly all of the time is spent in net/http.
 func BenchmarkStreams(b *testing.B) {
 	b.ReportAllocs()
 	s := NewServer(ServerConfig{Speedup: 50})

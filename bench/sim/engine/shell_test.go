@@ -42,7 +42,7 @@ func (w *timed) Flush() {
 	w.ResponseRecorder.Flush()
 }
 
-// ask sends a body, given as JSON text or as a value, and returns the answer.
+// ask sends a body, given as JSON text or as a value, and returns the response.
 func ask(t *testing.T, s *Server, path string, body any) *timed {
 	t.Helper()
 	w := newTimed()
@@ -68,7 +68,7 @@ func jsonOf(t *testing.T, v any) []byte {
 	return text
 }
 
-// object reads an answer of status 200.
+// object checks that a response has status 200, and decodes its JSON body.
 func object(t *testing.T, w *timed) map[string]any {
 	t.Helper()
 	if w.Code != http.StatusOK {
@@ -86,7 +86,7 @@ func parse(t *testing.T, text []byte) map[string]any {
 	return v
 }
 
-// at follows a path of members and indices.
+// dig follows a path of JSON field names and indices.
 func dig(t *testing.T, v any, path ...any) any {
 	t.Helper()
 	for _, p := range path {

@@ -14,8 +14,8 @@ type slotCache struct {
 
 // llama.cpp's defaults for choosing a slot.
 const (
-	minSimilarity = 0.1 // share of a new prompt that a slot must hold to be chosen for it
-	minKeptShare  = 0.5 // of a slot's prompt; if less would stay, the prompt is saved first
+	minSimilarity = 0.1 // the fraction of a new prompt that a slot must hold to be chosen for it
+	minKeptShare  = 0.5 // if a smaller fraction of a slot's prompt would be kept, the prompt is saved first
 )
 
 // bestMatch returns the first of the prompts that share most leading blocks with chain, and how many.
@@ -32,8 +32,9 @@ func bestMatch(prompts [][]uint64, chain []uint64) (index, blocks int) {
 	return index, blocks
 }
 
-// choose returns the idle slot for a prompt and its hits. swaps says that the slot's prompt is
-// saved, and a better one looked for among the saved.
+// choose returns the idle slot for a prompt, and the number of blocks that the prompt hits there.
+// swaps means that the slot's old prompt is saved, and that the saved prompts are searched for a
+// better match.
 func (c *slotCache) choose(chain []uint64) (slot, hits int, swaps bool) {
 	slot, hits = bestMatch(c.idle, chain)
 	if float64(hits) > minSimilarity*float64(len(chain)) {

@@ -81,7 +81,7 @@ func TestADisconnectIsNoticedWithinMilliseconds(t *testing.T) {
 	}
 }
 
-func TestOrderedStatuses(t *testing.T) {
+func TestInjectedStatusCodes(t *testing.T) {
 	_, base, client := served(t, ServerConfig{Speedup: 50})
 	order1(t, client, base, `{"mode":"503","count":2}`)
 	for i, want := range []int{503, 503, 200} {
@@ -93,7 +93,7 @@ func TestOrderedStatuses(t *testing.T) {
 	}
 }
 
-func TestOrderedBreaks(t *testing.T) {
+func TestInjectedConnectionFailures(t *testing.T) {
 	_, base, client := served(t, ServerConfig{Speedup: 50})
 	stream := `{"prompt":"x","max_tokens":500,"stream":true}`
 
@@ -125,7 +125,7 @@ func TestOrderedBreaks(t *testing.T) {
 	_ = resp.Body.Close()
 }
 
-func TestOrderedDelays(t *testing.T) {
+func TestInjectedDelays(t *testing.T) {
 	s, base, client := served(t, ServerConfig{Speedup: 50})
 	order1(t, client, base, `{"mode":"slow","delay_ms":80}`)
 	begin := time.Now()
@@ -146,7 +146,7 @@ func TestOrderedDelays(t *testing.T) {
 	}
 }
 
-func TestAKilledServerCutsItsStreams(t *testing.T) {
+func TestKilledServerDisconnectsItsStreams(t *testing.T) {
 	s, base, client := served(t, ServerConfig{})
 	resp, err := post(t, client, base+"/v1/completions", `{"prompt":"x","max_tokens":5000,"stream":true}`)
 	if err != nil {

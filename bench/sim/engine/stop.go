@@ -15,27 +15,31 @@ type StopWay string
 
 // The ways in which Server.Stop ends an engine, as vLLM 0.32 was seen to end.
 const (
-	// Terminate is SIGTERM. The engine aborts its requests, which end in good form with the text that they have. /health says 200
-	// for another 150 ms. In that time a new request gets 500, or hangs if its prompt is token ids.
+	// Terminate is SIGTERM. The engine aborts its requests, which end cleanly with the text
+	// generated so far. /health returns 200 for another 150 ms. In that time a new request gets
+	// 500, or hangs if its prompt is token ids.
 	//
-	// A real vLLM often kills its core before the aborts are out, and then all its requests hang. For that end, use
-	// TerminateGracefully with a ShutdownTimeout of a millisecond.
+	// A real vLLM often kills its core before the aborts are out, and then all its requests hang.
+	// To simulate that, use TerminateGracefully with a ShutdownTimeout of a millisecond.
 	Terminate StopWay = "terminate"
-	// TerminateGracefully is SIGTERM with --shutdown-timeout. The engine goes on with its requests and passes /health. A new request
-	// gets 500, or is aborted before any output if its prompt is token ids. Requests that outlast the timeout hang.
+	// TerminateGracefully is SIGTERM with --shutdown-timeout. The engine continues its current
+	// requests and passes /health. A new request gets 500, or is aborted before any output if its
+	// prompt is token ids. Requests that outlast the timeout hang.
 	TerminateGracefully StopWay = "terminate-gracefully"
 	// KillCore is SIGKILL of the engine core. The API server notices after 150 ms, and ends every request with an internal error.
 	KillCore StopWay = "kill-core"
-	// KillAll is SIGKILL of all processes. Every connection is cut.
+	// KillAll is SIGKILL of all processes. Every connection breaks.
 	KillAll StopWay = "kill-all"
 )
 
 // StopWays lists all ways, for tests that draw one.
 func StopWays() []StopWay { return []StopWay{Terminate, TerminateGracefully, KillCore, KillAll} }
 
-// StopConfig says how an engine stops. Its times are the clock's: ServerConfig.Speedup does not shorten them.
+// StopConfig configures how an engine stops. Its durations are real time: ServerConfig.Speedup does
+// not shorten them.
 type StopConfig struct {
-	// Way is one of StopWays. Any other value means KillAll, and so does every way where the server plays SGLang.
+	// Way is one of StopWays. Any other value means KillAll, which is also always used if the
+	// server imitates SGLang.
 	Way StopWay
 	// ShutdownTimeout is how long TerminateGracefully lets requests go on; 5 s by default.
 	ShutdownTimeout time.Duration
@@ -47,25 +51,27 @@ type StopConfig struct {
 const (
 	noticeDelay    = 150 * time.Millisecond // from the core's end until the API server knows of it
 	portCloseDelay = 50 * time.Millisecond  // from then until the port is closed
-	idlePoll       = 10 * time.Millisecond  // between two looks at whether the last request has ended
+	idlePoll       = 10 * time.Millisecond  // between two checks whether the last request has ended
 )
 
 // Stop ends the engine in one of vLLM's ways. door is the HTTP server that serves s. Stop closes its port when vLLM would, and open
 // connections last until their requests end.
 //
-// Stop returns when the engine's process would have ended: with its last connection, after KillAfter, or when ctx ends or Close is
-// called. Both s and door are closed then. An engine that comes back is a new Server behind a new door.
+// Stop returns when the engine's process would have ended: with its last connection, after
+// KillAfter, or when ctx ends or Close is called. Both s and door are closed then. To simulate a
+// restart, use a new Server and a new HTTP server.
 func (s *Server) Stop(ctx context.Context, door *http.Server, cfg StopConfig) {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(cfg.KillAfter, 30*time.Second))
 	defer cancel()
 	if !s.playsSGLang() && s.stopCore(ctx, cfg) {
-		_ = door.Shutdown(ctx) // what is left after an error is cut below
+		_ = door.Shutdown(ctx) // after an error, Close below ends the remaining connections
 	}
 	_ = door.Close()
 	s.Close()
 }
 
-// stopCore takes the engine up to the closing of its port. It reports whether the API server has outlived the core.
+// stopCore simulates the shutdown until the port is to be closed. It reports whether the API server
+// has outlived the core.
 func (s *Server) stopCore(ctx context.Context, cfg StopConfig) bool {
 	switch cfg.Way {
 	case Terminate:
@@ -103,7 +109,8 @@ func (s *Server) setCore(state coreState) {
 	}
 }
 
-// openGates lets the requests that a pause or a sleep holds meet the core's end.
+// openGates releases the requests that a pause, a sleep or a weight update has blocked, so that the
+// shutdown reaches them too.
 func (s *Server) openGates() {
 	s.asleep.open()
 	s.paused.open()
@@ -132,13 +139,13 @@ func (s *Server) sleep(ctx context.Context, d time.Duration) bool {
 	return false
 }
 
-// coreState is what the engine core does with requests on the way to its end.
+// coreState is the stage of the engine core's shutdown.
 type coreState int
 
 const (
 	coreServing  coreState = iota
-	coreDraining           // goes on with its requests, and aborts new ones
-	coreSilent             // has ended, and its requests get no word
+	coreDraining           // continues its current requests, and aborts new ones
+	coreSilent             // has ended, and its requests hang
 	coreFailed             // has ended, and its requests get errCoreLost
 )
 
@@ -159,7 +166,7 @@ func (d *driver) setCore(state coreState) {
 	}
 }
 
-// reject does with a new request what a core does that has stopped serving. The caller holds mu.
+// reject handles a new request while the core is not serving. The caller holds mu.
 func (d *driver) reject(id uint64) {
 	t := d.tickets[id]
 	switch d.core {
@@ -177,18 +184,19 @@ func (d *driver) hasCoreFailed() bool {
 	return d.core == coreFailed
 }
 
-// The errors of a vLLM that stops, in its words.
+// These are the errors of a stopping vLLM, with its exact messages.
 var (
 	// errNoTokenizer follows SIGTERM, which ends the tokenizer's threads before all else.
 	errNoTokenizer = internalError("cannot schedule new futures after shutdown")
 	errCoreLost    = internalError("EngineCore encountered an issue. See stack trace (above) for the root cause.")
 )
 
-// coreLostInMessages is how errCoreLost ends a stream of messages: vLLM fails to read its own error as a chunk of a chat.
+// coreLostInMessages is how errCoreLost ends a stream of Anthropic's Messages API: vLLM fails to
+// read its own error as a chunk of a chat.
 const coreLostInMessages = `{"type":"error","error":{"type":"internal_error","message":` +
 	`"2 validation errors for ChatCompletionStreamResponse\nmodel\n  Field required\nchoices\n  Field required"}}`
 
-// corePaths are those that the API server answers by a call to the core.
+// corePaths are the paths that the API server serves by calling the core.
 var corePaths = []string{
 	"/pause", "/resume", "/is_paused", "/sleep", "/wake_up", "/is_sleeping", "/reset_prefix_cache", "/update_weights",
 }
@@ -198,7 +206,8 @@ func internalError(message string) *apiError {
 	return &apiError{Status: http.StatusInternalServerError, Kind: kind, AnthropicKind: kind, Message: message}
 }
 
-// refuseCoreCall answers a call to a core that is stopping or lost, and reports whether it has.
+// refuseCoreCall rejects a request for one of corePaths if the core is stopping or lost. It reports
+// whether it did.
 func (s *Server) refuseCoreCall(w http.ResponseWriter, r *http.Request) bool {
 	stopping := s.terminating.Load() || s.coreLost.Load()
 	if !stopping || !slices.Contains(corePaths, r.URL.Path) {
@@ -208,12 +217,13 @@ func (s *Server) refuseCoreCall(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
-// checkStopping returns the error with which an engine that stops refuses the call before it reads the prompt.
+// checkStopping returns the error with which a stopping engine rejects the call before it reads the
+// prompt.
 func (c *call) checkStopping() error {
 	switch {
 	case c.s.coreLost.Load():
 		return errCoreLost
-	case c.s.terminating.Load() && c.r.URL.Path != "/v1/completions": // which may bring token ids
+	case c.s.terminating.Load() && c.r.URL.Path != "/v1/completions": // a completion may consist of token IDs
 		return errNoTokenizer
 	}
 	return nil
@@ -236,12 +246,12 @@ func (st *stream) failForLostCore() error {
 	return errEnded
 }
 
-// gate holds requests while it is shut. The zero value is open.
+// gate blocks requests while it is shut. The zero value is open.
 type gate struct {
 	opened atomic.Pointer[chan struct{}] // closed on opening; nil while it is open
 }
 
-// shut reports whether the gate was open.
+// shut shuts the gate, and reports whether it was open.
 func (g *gate) shut() bool { return g.opened.CompareAndSwap(nil, new(make(chan struct{}))) }
 
 func (g *gate) open() {
@@ -270,9 +280,9 @@ func (c *call) pass(gates ...*gate) error {
 	return nil
 }
 
-// addPauseRoutes adds vLLM's pause in the mode keep, and its weight update. Both hold new requests and the output of
-// running ones, and an update also holds the answer to /is_paused. Unlike vLLM, the engine goes on to compute the
-// answers that it has begun.
+// addPauseRoutes adds vLLM's pause with mode=keep, and its weight update. Both block new requests
+// and the output of running ones, and an update also blocks the response to /is_paused. Unlike
+// vLLM, the engine continues to compute the responses that it has begun.
 func (s *Server) addPauseRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("POST /pause", s.plain(func(c *call) (any, error) {
 		if mode := c.r.URL.Query().Get("mode"); mode != "keep" {
@@ -316,8 +326,9 @@ func (c *call) updateWeights() (any, error) {
 
 const finishAbort = "abort"
 
-// abort answers SGLang's POST /abort_request and vLLM's two paths for aborts. Requests end with what they have so far, and the finish
-// reason "abort". Without ids vLLM aborts all, except at the token API. Of SGLang only an abort of all is simulated.
+// abort serves SGLang's POST /abort_request and vLLM's two paths for aborts. Requests end with what
+// they have so far, and the finish reason "abort". Without ids vLLM aborts all, except at the token
+// API. For SGLang, only abort_all is simulated.
 func (c *call) abort() (any, error) {
 	var command struct {
 		All bool            `json:"abort_all"`
@@ -328,7 +339,7 @@ func (c *call) abort() (any, error) {
 	}
 	names := make([]string, 1)
 	if json.Unmarshal(command.IDs, &names[0]) != nil {
-		_ = json.Unmarshal(command.IDs, &names) // what is no list names nothing
+		_ = json.Unmarshal(command.IDs, &names) // any other type selects no request
 	}
 	names = slices.DeleteFunc(names, func(name string) bool { return name == "" })
 	switch {
@@ -371,12 +382,13 @@ func (t *ticket) abort() {
 	t.notify()
 }
 
-// hidesAbort reports whether a stream ends without a word of the job's abort. vLLM's does if the job has no token yet.
+// hidesAbort reports whether a stream ends without mentioning that the job was aborted. vLLM's
+// streams do if the job has no token yet.
 func (s *Server) hidesAbort(j *job) bool {
 	return j.finish == finishAbort && j.produced == 0 && !s.playsSGLang()
 }
 
-// endAsAborted cuts the answer to the tokens that were generated.
+// endAsAborted truncates the response to the tokens that were generated.
 func (j *job) endAsAborted() {
 	end := 0
 	if j.produced > 0 {

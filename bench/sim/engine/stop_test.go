@@ -55,7 +55,7 @@ func (g *stopRig) start(cfg ServerConfig) {
 	g.t.Cleanup(func() { door.Close() })
 }
 
-// stop begins to stop the engine. The channel gets how long that took.
+// stop starts stopping the engine. The channel receives the duration of the shutdown.
 func (g *stopRig) stop(cfg StopConfig) <-chan time.Duration {
 	took := make(chan time.Duration, 1)
 	go func() {
@@ -107,7 +107,8 @@ var stopRequests = map[string]struct {
 	"responses":   {"/v1/responses", m{"input": "hello"}},
 }
 
-// generate asks for so many tokens. kind is a key of stopRequests, with " stream" behind it for a stream.
+// generate requests the given number of tokens. kind is a key of stopRequests, with the suffix "
+// stream" for a streaming request.
 func (g *stopRig) generate(kind string, tokens int) func() string {
 	api, stream := strings.CutSuffix(kind, " stream")
 	body := m{"stream": stream, "max_tokens": tokens, "max_output_tokens": tokens}
@@ -179,7 +180,7 @@ func TestStopEndsRequestsAsVLLMDoes(t *testing.T) {
 	}
 }
 
-func TestHealthTurnsAfterTheCoreHasEnded(t *testing.T) {
+func TestHealthCheckFailsAfterTheCoreHasEnded(t *testing.T) {
 	for _, way := range []StopWay{Terminate, KillCore} {
 		simtest.Test(t, func(t *testing.T) {
 			g := newStopRig(t, ServerConfig{})
@@ -233,7 +234,7 @@ func TestAnswerThatOutlastsShutdownTimeoutHangsBehindClosedPort(t *testing.T) {
 	})
 }
 
-func TestStopEndsRequestsThatAPauseHolds(t *testing.T) {
+func TestStopEndsPausedRequests(t *testing.T) {
 	for way, pattern := range map[StopWay]string{Terminate: `^200 .*"abort"`, KillCore: `^500 `} {
 		simtest.Test(t, func(t *testing.T) {
 			g := newStopRig(t, ServerConfig{Ranks: 2})
@@ -267,7 +268,7 @@ func TestNewServerServesAtTheAddressOfAStoppedOne(t *testing.T) {
 	})
 }
 
-func TestIsWholeHoldsOnlyForTheWholeText(t *testing.T) {
+func TestIsWholeIsTrueOnlyForTheCompleteText(t *testing.T) {
 	simtest.Test(t, func(t *testing.T) {
 		s := started(t, ServerConfig{MarkEnds: true})
 		for _, body := range []m{{"prompt": "hello"}, {"prompt": "abc", "max_tokens": 1}, {"prompt": "abcd", "max_tokens": 9}} {

@@ -26,7 +26,7 @@ func (st *stream) event(name string, data ...string) {
 	st.buf = append(st.buf, "\n\n"...)
 }
 
-// flush sends what is queued. A stream that is to break does so after its first events.
+// flush sends the queued events. An injected stream fault takes effect after the first flush.
 func (st *stream) flush() error {
 	if len(st.buf) == 0 {
 		return nil
@@ -41,13 +41,15 @@ func (st *stream) flush() error {
 	return st.c.breakStream(st)
 }
 
-// follow streams jobs: news is called with each that has got further, and queues events.
+// follow streams the jobs. It calls news for each job that has made progress, and news queues the
+// job's events.
 func (st *stream) follow(jobs []*job, news func(*job)) error {
 	seen := make([]int, len(jobs))
 	ended := make([]bool, len(jobs))
 	err := st.c.run(jobs, func() error {
 		for i, j := range jobs {
-			// The engine has rejected the job for lack of cache. This error makes the handler cut the connection.
+			// The engine has rejected the job for lack of cache. This error makes the handler break
+			// the connection.
 			if j.bad {
 				return errStopped
 			}
@@ -72,7 +74,7 @@ func (st *stream) follow(jobs []*job, news func(*job)) error {
 
 // fail ends the stream with an error event, since its status has been sent.
 func (st *stream) fail(e *apiError) error {
-	// Otherwise flush would apply a fault that a test has ordered, and so call fail again.
+	// Otherwise flush would apply an injected fault, and so call fail again.
 	st.c.fault = failNone
 	switch {
 	case e == errCoreLost:
@@ -80,7 +82,7 @@ func (st *stream) fail(e *apiError) error {
 	case st.c.s.playsSGLang():
 		st.failAsSGLang(e)
 	case e == errTransfer && st.c.r.URL.Path == responsesPath:
-		return errBroken // vLLM has no event for it here, and its server cuts the stream
+		return errBroken // vLLM has no error event here, and breaks the connection
 	case st.c.anthropic:
 		st.event("error", string(e.body(true)))
 	default:

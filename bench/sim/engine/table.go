@@ -2,12 +2,13 @@ package engine
 
 import "math/bits"
 
-// HashTable finds the number of a block by its hash: open addressing with linear probing, at most half full. A long
-// simulation does little else than ask it, and the runtime's map takes more than twice as long for that.
+// HashTable maps a hash to a block number. It uses open addressing with linear probing, and is at
+// most half full. Lookups dominate a long simulation, and Go's built-in map takes more than twice
+// as long for them.
 type HashTable struct {
 	cells   []cell
 	count   int
-	shift   int   // a hash's home is in its product's upper bits
+	shift   int   // selects the upper bits of the product in home
 	fetched int32 // keeps the compiler from dropping the reads of prefetch
 }
 
@@ -19,10 +20,12 @@ type cell struct {
 
 const leastCells = 64
 
-// home is where a hash would be if it were alone. Multiplying spreads hashes that tell blocks apart by their lower bits only.
+// home returns the cell at which probing for a hash starts. The multiplication spreads hashes that
+// differ only in their lower bits.
 func (t *HashTable) home(hash uint64) int { return int(hash * 0x9e3779b97f4a7c15 >> t.shift) }
 
-// at is the place of a hash, or the free one where it would go. There is a free one always.
+// at returns the cell that holds a hash, or the free cell where it would go. There is always a free
+// cell.
 func (t *HashTable) at(hash uint64) int {
 	i := t.home(hash)
 	for t.cells[i].block != 0 && t.cells[i].hash != hash {
@@ -34,7 +37,7 @@ func (t *HashTable) at(hash uint64) int {
 // Len is the number of hashes.
 func (t *HashTable) Len() int { return t.count }
 
-// Get returns the number of a hash, or -1 and false.
+// Get returns the block number for a hash, or -1 and false.
 func (t *HashTable) Get(hash uint64) (block int32, ok bool) {
 	if t.count == 0 {
 		return none, false
@@ -43,14 +46,15 @@ func (t *HashTable) Get(hash uint64) (block int32, ok bool) {
 	return block, block != none
 }
 
-// prefetch brings the place of a hash into the processor's cache. Such reads overlap, where lookups wait for memory one after the other.
+// prefetch loads a hash's home cell into the CPU cache. Such reads can overlap, whereas lookups
+// wait for memory one after the other.
 func (t *HashTable) prefetch(hash uint64) {
 	if t.count > 0 {
 		t.fetched += t.cells[t.home(hash)].block
 	}
 }
 
-// Put adds a hash that is not there.
+// Put adds a hash, which must not be in the table yet.
 func (t *HashTable) Put(hash uint64, block int32) {
 	if 2*(t.count+1) > len(t.cells) {
 		t.grow()
@@ -70,7 +74,8 @@ func (t *HashTable) grow() {
 	}
 }
 
-// Remove takes a hash out that is there, and closes the gap: what was pushed on by it moves back.
+// Remove deletes a hash, which must be in the table. It closes the gap by shifting later entries of
+// the probe sequence back.
 func (t *HashTable) Remove(hash uint64) {
 	last := len(t.cells) - 1
 	gap := t.at(hash)

@@ -10,7 +10,7 @@ func TestTableIsAMap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var table HashTable
 		want := map[uint64]int32{}
-		// Few hashes, so that they meet; of both kinds, spread and not.
+		// Use few hashes so that they collide, and let them differ in low bits or in high bits.
 		hash := rapid.Custom(func(t *rapid.T) uint64 {
 			return rapid.Uint64Range(0, 99).Draw(t, "number") << rapid.SampledFrom([]int{0, 32, 56}).Draw(t, "shift")
 		})

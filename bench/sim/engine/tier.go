@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// tier holds the names of the blocks in CPU memory, and evicts the least recently used. It keeps them as idle blocks of a pool.
+// tier is the offloaded KV cache in CPU memory, with LRU eviction. It stores its entries as idle
+// blocks of a pool.
 type tier struct {
 	*pool
 	// onEvict gets the hash and the group of each block that is dropped.
@@ -22,7 +23,7 @@ func (t *tier) touch(hash uint64) bool {
 	return ok
 }
 
-// add enters a block of a group that the tier lacks.
+// add inserts a block of a group. The block must not be in the tier yet.
 func (t *tier) add(hash uint64, group uint8) {
 	if t.lru == t.size {
 		t.reportEvicted(t.oldest)
@@ -46,9 +47,9 @@ func (t *tier) purge() {
 	t.clear()
 }
 
-// Offload gives the engine a CPU tier of so many blocks, at least one. Each block that is cached is
-// copied there, also the blocks of checkpoints. A prompt loads from it what the GPU has evicted;
-// see SetLoadRate and Profile.TierAsVLLM. Call it before the first Submit.
+// Offload gives the engine a CPU tier of the given number of blocks, at least one. Each block that
+// is cached is copied there, including the blocks of checkpoints. A prompt loads from it what the
+// GPU has evicted; see SetLoadRate and Profile.TierAsVLLM. Call it before the first Submit.
 func (e *Engine) Offload(blocks int) {
 	e.offloaded = &tier{newPool(max(blocks, 1)), func(hash uint64, group uint8) { e.journal.offloadChange(OffloadRemoved, hash, group) }}
 }
@@ -61,8 +62,8 @@ func (e *Engine) ShareOffload(other *Engine) { e.offloaded = other.offloaded }
 // the request waits for its blocks while the engine works on others.
 func (e *Engine) SetLoadRate(bytesPerSecond float64) { e.loadRate = bytesPerSecond }
 
-// CachedInTier is how many blocks at the head of a chain the CPU tier has, up to a checkpoint if it takes one; 0 without a tier.
-// A prompt loads those that follow its Cached blocks.
+// CachedInTier is how many blocks at the head of a chain the CPU tier has, up to a checkpoint if
+// the model needs one; 0 without a tier. A prompt loads those that follow its Cached blocks.
 func (e *Engine) CachedInTier(chain []uint64) int {
 	if e.offloaded == nil {
 		return 0
@@ -70,7 +71,7 @@ func (e *Engine) CachedInTier(chain []uint64) int {
 	return e.checkpoints.lastCheckpoint(e.offloaded.pool, chain[:e.offloaded.leading(chain)])
 }
 
-// LoadTime is how long so many tokens take on their way from the CPU tier to the GPU.
+// LoadTime returns the time to load the given number of tokens from the CPU tier to the GPU.
 func (e *Engine) LoadTime(tokens int) time.Duration {
 	if e.loadRate <= 0 {
 		return 0
@@ -87,8 +88,8 @@ func (e *Engine) loadOnArrival(r *Request) time.Duration {
 	return e.LoadTime(e.CachedInTier(r.Blocks[e.Cached(r.Blocks):]) * e.p.BlockTokens)
 }
 
-// beginLoad charges a step for the tokens that s, which it has just admitted, gets from the CPU tier. It reports whether s has to wait
-// for them.
+// beginLoad charges the step for the tokens that the newly admitted s loads from the CPU tier. It
+// reports whether s has to wait for them.
 func (e *Engine) beginLoad(b *batch, s *seq) (waits bool) {
 	b.prompts += time.Duration(s.loaded) * e.p.PerLoadedToken
 	took := e.LoadTime(s.loaded)
@@ -112,8 +113,9 @@ func (e *Engine) touchOffloaded(s *seq) {
 	}
 }
 
-// touchOffloadedStates marks a place of the prompt of s as used in the further groups, if s has loaded or saved a checkpoint there.
-// As in vLLM, a checkpoint that is hit on the GPU ages in the tier.
+// touchOffloadedStates marks the checkpoint groups' blocks at a prompt position as recently used in
+// the CPU tier, if s has loaded or saved a checkpoint there. As in vLLM, a hit on the GPU does not
+// refresh a checkpoint in the tier.
 func (e *Engine) touchOffloadedStates(s *seq, position int) {
 	if e.checkpoints.Groups == 0 || position < s.hit.onGPU {
 		return
@@ -127,7 +129,8 @@ func (e *Engine) touchOffloadedStates(s *seq, position int) {
 	}
 }
 
-// offloadPrompt copies to the CPU tier all that it lacks of the prompt of s and of its windows, also what was a hit on the GPU.
+// offloadPrompt copies the prompt of s and its sliding-window checkpoints to the CPU tier,
+// including blocks that were hit on the GPU.
 func (e *Engine) offloadPrompt(s *seq) {
 	if e.offloaded == nil {
 		return

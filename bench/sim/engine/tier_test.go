@@ -33,7 +33,7 @@ func TestLoadingFromTheTierTakesTime(t *testing.T) {
 	}
 }
 
-func TestLoadsOfVLLMRunInTurnAndHoldTheirBlocks(t *testing.T) {
+func TestVLLMTierLoadsAreSerializedAndHoldTheirBlocks(t *testing.T) {
 	e := withEvictedPrompts(func(p *Profile) { p.TierAsVLLM = true })
 	began := e.clock
 	for id := range uint64(2) {
@@ -47,7 +47,7 @@ func TestLoadsOfVLLMRunInTurnAndHoldTheirBlocks(t *testing.T) {
 	}
 }
 
-func TestLoadedTokensStallTheAnswersBesideThem(t *testing.T) {
+func TestTierLoadsStallConcurrentDecoding(t *testing.T) {
 	for _, asVLLM := range []bool{false, true} {
 		answerBesideALoad := func(cost time.Duration) time.Duration {
 			e := withEvictedPrompts(func(p *Profile) { p.PerLoadedToken, p.TierAsVLLM = cost, asVLLM })
@@ -64,7 +64,7 @@ func TestLoadedTokensStallTheAnswersBesideThem(t *testing.T) {
 	}
 }
 
-func TestTierOfVLLMStoresNoAnswers(t *testing.T) {
+func TestVLLMTierStoresNoResponses(t *testing.T) {
 	for asVLLM, want := range map[bool]int{false: 4, true: 2} {
 		e := New(with(flat, func(p *Profile) { p.TierAsVLLM = asVLLM }))
 		e.Offload(100)
@@ -111,7 +111,8 @@ func TestTierEvictsTheLeastRecentlyUsed(t *testing.T) {
 	})
 }
 
-// A long answer evicts a prompt block by block. What an arrival has to load must not depend on whether its steps are skipped.
+// A long response evicts a cached prompt block by block. The amount that a new request loads must
+// not depend on whether decode steps are batched.
 func TestArrivalLoadsWhatARunningAnswerHasEvicted(t *testing.T) {
 	for after := time.Duration(0); after < 600*time.Millisecond; after += 5 * time.Millisecond {
 		readyAt := func(setup func(*Engine)) time.Duration {

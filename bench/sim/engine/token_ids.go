@@ -10,7 +10,8 @@ const (
 	tokenAbortPath = "/inference/v1/abort_requests"
 )
 
-// tokenIDsRequest has its limits of output in Sampling. vLLM ignores those at the top.
+// tokenIDsRequest is a request of vLLM's token API. Its output limits are in Sampling, and vLLM
+// ignores top-level ones.
 type tokenIDsRequest struct {
 	Model         string          `json:"model"`
 	RequestID     string          `json:"request_id"`

@@ -72,7 +72,8 @@ func (c *call) detokenize() error {
 	return c.answer(map[string]string{"prompt": q.Tokens.text()})
 }
 
-// preview is a prompt as the engine would have it: what vLLM's render endpoints answer, in the members that matter to a cache.
+// preview is the response of vLLM's render endpoints: the prompt as the engine would receive it.
+// Only the fields that matter to a cache are filled in.
 type preview struct {
 	RequestID  string          `json:"request_id"`
 	TokenIDs   tokens          `json:"token_ids"`
@@ -133,7 +134,8 @@ func (c *call) previewChat() error {
 	return c.whole(c.preview(c.id("chatcmpl-"), w, q.sampling))
 }
 
-// previewCompletions does so with the prompts of a completion: a list, however many there are.
+// previewCompletions renders the prompts of a completion. The response is a list even for a single
+// prompt.
 func (c *call) previewCompletions() error {
 	var q completionRequest
 	if err := c.decode(&q); err != nil {
@@ -187,7 +189,7 @@ func (c *call) previewResponse() error {
 	return c.whole(c.preview(c.id("resp_"), w, sampling{Stream: q.Stream, CacheSalt: q.CacheSalt}))
 }
 
-// whole answers at once, unless a failure in the middle of the answer is ordered.
+// whole sends v as a non-streaming response, unless an injected fault truncates it.
 func (c *call) whole(v any) error {
 	if err := c.breakUnstreamed(); err != nil {
 		return err
@@ -195,7 +197,8 @@ func (c *call) whole(v any) error {
 	return c.answer(v)
 }
 
-// promptIDs are the prompt's ids in the first chunk of a stream that wants them.
+// promptIDs returns the prompt's token IDs as JSON for the first chunk of a stream that requests
+// them, and null otherwise.
 func (j *job) promptIDs(wanted bool) string {
 	if !wanted || j.greeted {
 		return "null"
@@ -203,7 +206,7 @@ func (j *job) promptIDs(wanted bool) string {
 	return encode(j.prompt)
 }
 
-// freshIDs are the ids of what has been generated since the last chunk.
+// freshIDs returns, as JSON, the token IDs generated since the last chunk.
 func (j *job) freshIDs(wanted bool) string {
 	if !wanted {
 		return "null"

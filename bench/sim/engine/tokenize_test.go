@@ -23,8 +23,8 @@ func ids(t *testing.T, v any) (list tokens) {
 	return list
 }
 
-// The members of a recorded answer are all there.
-func TestARenderedChatHasTheRecordedMembers(t *testing.T) {
+// Every field of a recorded response must be present.
+func TestRenderedChatHasTheRecordedFields(t *testing.T) {
 	raw, err := os.ReadFile("testdata/06_chat_render_plain.json")
 	if err != nil {
 		t.Fatal(err)
@@ -43,7 +43,7 @@ func TestARenderedChatHasTheRecordedMembers(t *testing.T) {
 	}
 }
 
-func TestRenderSaysWhatTheEngineWillHave(t *testing.T) {
+func TestRenderReturnsTheTokensThatTheEngineUses(t *testing.T) {
 	s := started(t, ServerConfig{Speedup: 100})
 	tool := m{"type": "function", "function": m{"name": "look", "parameters": m{"type": "object"}}}
 	for _, body := range []m{
@@ -73,7 +73,7 @@ func TestRenderSaysWhatTheEngineWillHave(t *testing.T) {
 	}
 }
 
-func TestRenderRefusesWhatTheEndpointWould(t *testing.T) {
+func TestRenderRejectsWhatTheEndpointWouldReject(t *testing.T) {
 	s := started(t, ServerConfig{MaxModelLen: 100})
 	for _, c := range []struct {
 		path   string
@@ -93,7 +93,7 @@ func TestRenderRefusesWhatTheEndpointWould(t *testing.T) {
 	}
 }
 
-func TestRenderFailsByItsOwnOrders(t *testing.T) {
+func TestRenderFaultsAreInjectedSeparately(t *testing.T) {
 	s := started(t, ServerConfig{Speedup: 100})
 	order := func(body m) {
 		t.Helper()
@@ -122,7 +122,7 @@ func TestRenderFailsByItsOwnOrders(t *testing.T) {
 	}
 }
 
-// streamed puts the ids together that a stream's chunks carry.
+// streamed collects the token IDs from a stream's chunks.
 func streamed(t *testing.T, w *timed) (prompt, answer tokens, firsts int) {
 	t.Helper()
 	for i, ev := range events(t, w.Body.String()) {

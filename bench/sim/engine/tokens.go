@@ -16,7 +16,8 @@ const tokenBytes = 4
 // tokens are ids. The id of a piece of text is its bytes, little endian, padded with zeros, so that ids turn back into text.
 type tokens []uint32
 
-// appendText adds the tokens of a text: four bytes each from its start, the last one as long as what is left.
+// appendText appends the tokens of a text. Each token has four bytes, except that the last one may
+// be shorter.
 func (t tokens) appendText(s string) tokens {
 	for len(s) >= tokenBytes {
 		t = append(t, uint32(s[0])|uint32(s[1])<<8|uint32(s[2])<<16|uint32(s[3])<<24)
@@ -32,7 +33,7 @@ func (t tokens) appendText(s string) tokens {
 	return append(t, last)
 }
 
-// text is the reverse, as far as the ids came from text.
+// text reverses appendText, for IDs that came from text.
 func (t tokens) text() string {
 	out := make([]byte, 0, len(t)*tokenBytes)
 	for _, id := range t {
@@ -43,7 +44,8 @@ func (t tokens) text() string {
 	return string(out)
 }
 
-// chain names the full blocks of a prompt: each hash covers its block and, by the hash before it, all that precedes.
+// chain returns the hashes of a prompt's full blocks. Each hash covers its block and, through the
+// previous hash, all earlier blocks. unit is the block size in tokens.
 func (t tokens) chain(root uint64, unit int) []uint64 {
 	hashes := make([]uint64, 0, len(t)/unit)
 	buf := make([]byte, 4*unit)
@@ -57,7 +59,7 @@ func (t tokens) chain(root uint64, unit int) []uint64 {
 	return hashes
 }
 
-// digest is a number that depends on every token.
+// digest returns a hash of all tokens, including those after the last full block.
 func (t tokens) digest(root uint64, chain []uint64, unit int) uint64 {
 	if len(chain) > 0 {
 		root = chain[len(chain)-1]
@@ -68,12 +70,12 @@ func (t tokens) digest(root uint64, chain []uint64, unit int) uint64 {
 	return ring.Mix(root ^ uint64(len(t)))
 }
 
-// root is where the chains of one model and one cache salt start.
+// root returns the initial hash of the chains for one model and cache salt.
 func root(model, salt string) uint64 {
 	return siphash.Hash(siphash.Hash(0, 1, []byte(model)), 2, []byte(salt))
 }
 
-// message is one turn of a conversation, whatever API it came by.
+// message is one turn of a conversation, in any of the APIs.
 type message struct {
 	Role    string
 	Content string
@@ -90,9 +92,9 @@ type conversation struct {
 	messages []message
 }
 
-// render is the chat template. Each piece is tokenized by itself, as special tokens force it in real templates; so appending
-// messages leaves the earlier tokens alone, and an answer that comes back as an assistant message has the tokens it was
-// generated with.
+// render is the chat template. Each piece is tokenized separately, as special tokens enforce in
+// real templates. So appending messages does not change earlier tokens, and a response that is sent
+// back as an assistant message has the tokens with which it was generated.
 func (c conversation) render(forAnswer bool) tokens {
 	n := len(c.preamble)/tokenBytes + 16
 	for _, m := range c.messages {
@@ -112,7 +114,8 @@ func (c conversation) render(forAnswer bool) tokens {
 	return t
 }
 
-// appendBody adds what the model itself writes in an assistant's turn. Ids of calls are not part of it: the server invents them.
+// appendBody appends the tokens that the model itself generates in an assistant's turn. Tool call
+// IDs are not included, because the server generates them.
 func (m message) appendBody(t tokens) tokens {
 	t = t.appendText(m.Content)
 	for _, c := range m.Calls {
@@ -121,7 +124,7 @@ func (m message) appendBody(t tokens) tokens {
 	return t
 }
 
-// preamble joins what precedes the messages in most templates; absent and null members vanish.
+// preamble joins what precedes the messages in most templates; absent and null fields are skipped.
 func preamble(members ...json.RawMessage) string {
 	var b bytes.Buffer
 	for _, m := range members {

@@ -16,47 +16,52 @@ import (
 	"time"
 )
 
-// Role says which leg of a split request an engine takes.
+// Role is an engine's role in disaggregated prefill.
 type Role string
 
-// The roles. A vLLM engine answers plain requests in every role; an SGLang engine only as RoleBoth, and then takes no leg.
+// These are the roles. A vLLM engine serves plain requests in every role. An SGLang engine serves
+// them only as RoleBoth, and then accepts no legs.
 const (
 	RoleBoth    Role = ""
 	RolePrefill Role = "prefill"
 	RoleDecode  Role = "decode"
 )
 
-// Transfer is a server's part in requests that are split between two engines.
+// Transfer configures a server for disaggregated prefill.
 type Transfer struct {
-	// Fabric connects it to the other engines. nil: it has no KV connector and ignores transfer parameters.
+	// Fabric connects the server to the other engines. If it is nil, the server has no KV connector
+	// and ignores transfer parameters.
 	Fabric *Fabric
-	// Role is the leg that it takes; the other leg is a violation.
+	// Role selects the leg that the server accepts. Receiving the other leg is a violation.
 	Role Role
-	// Bootstrap is the "host:port" that the legs of this SGLang prefill engine must name. "": any will do.
+	// Bootstrap is the "host:port" that the legs for this SGLang prefill engine must specify. If it
+	// is empty, any address is accepted.
 	Bootstrap string
 }
 
-// leg is one half of a split request, in one of the protocols.
+// leg is one half of a disaggregated request, the prefill request or the decode request, in one of
+// the protocols.
 type leg interface {
-	// begin does what comes before the engine's work on j. It may wait for the other engine.
+	// begin runs before the engine computes j. It may wait for the other engine.
 	begin(c *call, j *job) error
-	// end follows the engine's work, which ended with err.
+	// end runs after the engine's work, which ended with err.
 	end(c *call, j *job, err error)
 }
 
 // members is a request's body, decoded one level deep.
 type members map[string]json.RawMessage
 
-// has reports whether a member is there and not null.
+// has reports whether a field is present and not null.
 func (b members) has(name string) bool { return len(b[name]) > 0 && !b.is(name, "null") }
 
 func (b members) is(name, value string) bool { return string(b[name]) == value }
 
-// errTransfer is a decode engine's answer when a transfer fails. It does not say why.
+// errTransfer is a decode engine's response when a transfer fails. It gives no reason.
 var errTransfer = &apiError{Status: http.StatusInternalServerError, Kind: "InternalServerError", Message: "Internal server error"}
 
-// receiveLeg finds out whether the request is a leg, and checks it. It comes before ordered faults and admission: parameters and
-// rooms are spent once an engine has received them, even if it then refuses the request.
+// receiveLeg determines whether the request is a leg, and validates it. It runs before injected
+// faults and admission, because transfer parameters and rooms are used up once an engine has
+// received them, even if it then rejects the request.
 func (c *call) receiveLeg() error {
 	f := c.s.cfg.Transfer.Fabric
 	if f == nil {
@@ -87,7 +92,7 @@ func (c *call) generates() bool {
 	return slices.Contains([]string{"/v1/chat/completions", "/v1/completions", responsesPath, "/v1/messages", tokenIDsPath, generatePath}, c.r.URL.Path)
 }
 
-// runLeg has the call's rank compute a leg. See driver.follow for step.
+// runLeg computes a leg on the call's rank. See driver.follow for step.
 func (c *call) runLeg(jobs []*job, step func() error) error {
 	f := c.s.cfg.Transfer.Fabric
 	if !c.generates() {
@@ -104,8 +109,8 @@ func (c *call) runLeg(jobs []*job, step func() error) error {
 	return err
 }
 
-// fetch takes the time of a transfer and spares j its prompt, but for the last token. The usage will name prefillCached, the
-// tokens that the prefill engine found in its cache.
+// fetch waits for the duration of a KV transfer, after which j computes only its last prompt token.
+// The usage will report prefillCached, the tokens that the prefill engine found in its cache.
 func (c *call) fetch(j *job, prefillCached int) error {
 	f := c.s.cfg.Transfer.Fabric
 	seconds := float64(len(j.prompt)) / f.cfg.TokensPerSecond / c.s.cfg.Speedup
@@ -118,7 +123,8 @@ func (c *call) fetch(j *job, prefillCached int) error {
 	return nil
 }
 
-// failTransfer counts a transfer that the prefill engine did not make, and returns the answer.
+// failTransfer counts a transfer that the prefill engine did not make, and returns the error
+// response.
 func (c *call) failTransfer() error {
 	f := c.s.cfg.Transfer.Fabric
 	f.add(&f.stats.Failed, 1)
@@ -142,12 +148,13 @@ func (c *call) await(event <-chan struct{}, limit time.Duration) (bool, error) {
 	}
 }
 
-// lease is a prompt that a vLLM prefill engine keeps for one decode leg. It does not change once it is in the fabric.
+// lease is the KV cache of a prompt, which a vLLM prefill engine keeps for one decode leg. It is
+// immutable once it is in the fabric.
 type lease struct {
 	source     *Server
-	params     json.RawMessage // as given out
+	params     json.RawMessage // the kv_transfer_params, exactly as sent
 	requestID  string          // the prefill leg's X-Request-Id
-	transferID string          // the prefill leg's
+	transferID string          // the prefill leg's transfer_id
 	engineID   string          // with Mooncake, of the rank that has the blocks
 	digest     uint64          // of the prompt
 	cached     int             // tokens that the source found in its cache
@@ -155,8 +162,9 @@ type lease struct {
 	expires    time.Time
 }
 
-// leaseFormat is vLLM's kv_transfer_params. A gateway that decodes and encodes them loses a digit of the time, the ".0", the order
-// of the members or the last one, which no release has.
+// leaseFormat is vLLM's kv_transfer_params. It is built to expose a gateway that decodes and
+// re-encodes them: that would lose a digit of the time, the ".0", the field order, or the last
+// field, which no vLLM release has.
 const leaseFormat = `{"do_remote_prefill":true,"do_remote_decode":false,"remote_block_ids":[[4,5,6]],"remote_engine_id":"sim-engine",` +
 	`"remote_request_id":%q,"remote_host":"prefill.invalid","remote_port":5600,"tp_size":1,"dcp_size":1,"pp_size":1,` +
 	`"remote_num_tokens":%d,"remote_blocks_expiry_time":123456.78900000001,"remote_lease_extension":20.0,` +
@@ -165,7 +173,7 @@ const leaseFormat = `{"do_remote_prefill":true,"do_remote_decode":false,"remote_
 // pushTimeout is how long a decode engine waits for a push that never comes. vLLM 0.32 waits even longer.
 const pushTimeout = 480 * time.Second
 
-// receiveVLLMLeg returns the leg that body is, or nil for a plain request.
+// receiveVLLMLeg parses body as a leg. It returns nil for a plain request.
 func (f *Fabric) receiveVLLMLeg(c *call, body members) (leg, error) {
 	var params struct {
 		RemoteDecode  bool   `json:"do_remote_decode"`
@@ -200,16 +208,17 @@ func (f *Fabric) receiveVLLMLeg(c *call, body members) (leg, error) {
 	return vllmPrefill{f, sampling.is("ignore_eos", "true"), params.TransferID}, nil
 }
 
-// samplingMembers returns the members among which a request for the path has its limits of output.
+// samplingMembers returns the JSON object that holds the output limits in a request for the path.
 func samplingMembers(path string, body members) (sampling members) {
 	if path != tokenIDsPath {
 		return body
 	}
-	_ = json.Unmarshal(body["sampling_params"], &sampling) // the endpoint refuses what is no object
+	_ = json.Unmarshal(body["sampling_params"], &sampling) // the endpoint rejects anything but an object
 	return sampling
 }
 
-// prefillBodyFault says why a body does not ask for one token in one piece, or returns "".
+// prefillBodyFault returns the reason why a body is not a non-streaming request for one token, or
+// "" if it is one.
 func prefillBodyFault(path string, body members) string {
 	limit, sampling := "max_tokens", samplingMembers(path, body)
 	if path == "/v1/responses" {
@@ -346,13 +355,14 @@ func (vllmDecode) end(*call, *job, error) {}
 const (
 	// roomTimeout is how long an SGLang leg waits for the other one.
 	roomTimeout = 300 * time.Second
-	// heartbeatTimeout is how long a decode engine takes to notice that the prefill engine has given up a request.
+	// heartbeatTimeout is how long a decode engine takes to notice that the prefill engine has
+	// abandoned a request.
 	heartbeatTimeout = 10 * time.Second
 	// maxRooms is how many rooms a fabric remembers. The second use of an older one goes unnoticed.
 	maxRooms = 1 << 16
 )
 
-// room is where the two legs of an SGLang request meet.
+// room is an SGLang bootstrap room, which pairs the two legs of a request.
 type room struct {
 	fabric   *Fabric
 	number   int64
@@ -360,13 +370,13 @@ type room struct {
 	received map[Role]bool     // guarded by fabric.mu
 
 	prefillReady, decodeReady chan struct{} // closed when that engine has accepted its leg
-	computed                  chan struct{} // closed when the prefill leg has ended; the members below are set by then
+	computed                  chan struct{} // closed when the prefill leg has ended; the fields below are set by then
 	sent                      bool
 	cached                    int
 }
 
-// receiveRoomLeg returns the leg that body is, or nil for a plain request. raw is the body as it came. Lists of rooms, which go
-// with lists of prompts, are not simulated.
+// receiveRoomLeg parses body as a leg. It returns nil for a plain request. raw is the unparsed
+// body. Lists of rooms, which go with lists of prompts, are not simulated.
 func (f *Fabric) receiveRoomLeg(c *call, body members, raw []byte) (leg, error) {
 	var (
 		cfg    = c.s.cfg.Transfer
@@ -423,7 +433,8 @@ func (f *Fabric) enterRoom(number int64, role Role, body [sha256.Size]byte) (r *
 	return r, again
 }
 
-// meet announces one leg and waits for the other. If the other engine has refused its leg, only the gateway can end the wait.
+// meet announces one leg and waits for the other. If the other engine has rejected its leg, only
+// the gateway can end the wait.
 func (r *room) meet(c *call, own chan<- struct{}, other <-chan struct{}) error {
 	f := r.fabric
 	f.add(&f.stats.Waiting, 1)
@@ -479,7 +490,7 @@ type Protocol uint8
 
 // The protocols that a Fabric speaks.
 const (
-	NIXLPull            Protocol = iota // vLLM: the prefill leg's answer has the parameters for the decode leg
+	NIXLPull            Protocol = iota // vLLM: the prefill leg's response has the parameters for the decode leg
 	NIXLPush                            // as NIXLPull, and both legs need the same transfer_id, as in vLLM 0.36
 	SGLangRooms                         // SGLang: both legs have one body, and meet by its bootstrap_room
 	Mooncake                            // vLLM: both legs have one transfer_id, and the decode leg an engine id from the prefill engine's /query
@@ -493,14 +504,14 @@ type FabricConfig struct {
 	// Lease is how long a vLLM prefill engine keeps blocks for the decode leg; 30 s by default. Gateways count on this time, so
 	// ServerConfig.Speedup does not shorten it.
 	Lease time.Duration
-	// TokensPerSecond is the rate of one transfer in the engine's time; 100,000 by default.
+	// TokensPerSecond is the rate of one transfer in simulated time; 100,000 by default.
 	TokensPerSecond float64
 }
 
 // FabricStats counts what the engines of a Fabric have seen.
 type FabricStats struct {
-	PrefillLegs, DecodeLegs int // that reached an engine, whatever it answered
-	Plain                   int // requests that were no leg
+	PrefillLegs, DecodeLegs int // that reached an engine, whatever its response
+	Plain                   int // requests that were not disaggregated
 	Transfers               int // prompts that reached a decode engine
 	Failed                  int // transfers that did not take place because of the prefill engine
 	Expired                 int // leases that ended without a decode leg
@@ -509,8 +520,9 @@ type FabricStats struct {
 	Violations              int
 }
 
-// Fabric connects the simulated engines of one process and checks the gateway in front of them. It records as a violation
-// whatever would make a real engine answer wrongly, hang or die. It has no goroutine and is safe for concurrent use.
+// Fabric connects the simulated engines of one process and checks the gateway in front of them. It
+// records as a violation whatever would make a real engine respond wrongly, hang or crash. It has
+// no goroutine and is safe for concurrent use.
 type Fabric struct {
 	cfg FabricConfig
 
@@ -554,14 +566,14 @@ func (f *Fabric) Check() error {
 	return err
 }
 
-// add changes a member of f.stats.
+// add adds n to a counter in f.stats.
 func (f *Fabric) add(counter *int, n int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	*counter += n
 }
 
-// violation records a fault of the gateway and returns the engine's answer to it.
+// violation records an error of the gateway and returns the engine's error response.
 func (f *Fabric) violation(status int, format string, args ...any) error {
 	err := &apiError{Status: status, Kind: "TransferViolation", Message: fmt.Sprintf(format, args...)}
 	f.mu.Lock()

@@ -8,12 +8,13 @@ import (
 	"strconv"
 )
 
-// mooncakeEngineID names one rank of one start of an engine.
+// mooncakeEngineID returns an ID that is unique to one rank and one start of an engine.
 func (s *Server) mooncakeEngineID(r *rank) string {
 	return fmt.Sprintf("%p-%d_dp%d", s, s.born.UnixNano(), slices.Index(s.ranks, r))
 }
 
-// addMooncakeRoutes serves a prefill engine's bootstrap server, which has a port of its own at a real one.
+// addMooncakeRoutes adds the routes of a prefill engine's bootstrap server. A real engine serves
+// them on a separate port.
 func (s *Server) addMooncakeRoutes(mux *http.ServeMux) {
 	if t := s.cfg.Transfer; t.Fabric == nil || t.Fabric.cfg.Protocol != Mooncake || t.Role == RoleDecode {
 		return
@@ -29,7 +30,8 @@ func (s *Server) addMooncakeRoutes(mux *http.ServeMux) {
 
 // receiveMooncakeDecode checks a decode leg's parameters against the lease of their transfer.
 //
-// vLLM's MooncakeConnector is simulated for legs that come in turn. The gateway makes the parameters of both.
+// vLLM's MooncakeConnector is simulated only for legs that are sent one after the other. The
+// gateway generates the parameters of both.
 func (f *Fabric) receiveMooncakeDecode(transferID string, raw []byte) (leg, error) {
 	const status = http.StatusInternalServerError
 	var params struct {

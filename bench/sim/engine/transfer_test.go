@@ -14,7 +14,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// splitPair is a prefill and a decode engine; the test plays the gateway.
+// splitPair is a prefill and a decode engine. The test acts as the gateway.
 type splitPair struct {
 	t *testing.T
 	*Fabric
@@ -39,7 +39,7 @@ const (
 	inRoom    = `,"bootstrap_host":"p","bootstrap_port":8998,"bootstrap_room":9223372036854775807`
 )
 
-// sendLeg posts a prompt of 1,000 tokens with further members.
+// sendLeg posts a prompt of 1,000 tokens, with the additional JSON fields in more.
 func sendLeg(ctx context.Context, s *Server, requestID, more string) *timed {
 	body := fmt.Sprintf(`{"prompt":%q%s}`, words(1000, 1), more)
 	w, r := newTimed(), httptest.NewRequestWithContext(ctx, http.MethodPost, "/v1/completions", strings.NewReader(body))
@@ -50,7 +50,7 @@ func sendLeg(ctx context.Context, s *Server, requestID, more string) *timed {
 
 func (x splitPair) send(s *Server, more string) *timed { return sendLeg(x.t.Context(), s, "one", more) }
 
-// prefill sends a vLLM prefill leg and returns the member for the decode leg.
+// prefill sends a vLLM prefill leg and returns the JSON field for the decode leg.
 func (x splitPair) prefill(more string) string { return x.paramsOf(x.send(x.p, asPrefill+more)) }
 
 func (x splitPair) paramsOf(w *timed) string {
@@ -61,7 +61,7 @@ func (x splitPair) paramsOf(w *timed) string {
 	return `,"kv_transfer_params":` + string(answer["kv_transfer_params"])
 }
 
-// split sends both legs as the protocol wants, and returns the decode engine's answer.
+// split sends both legs as the protocol requires, and returns the decode engine's response.
 func (x splitPair) split(more string) *timed {
 	if x.cfg.Protocol != SGLangRooms {
 		return x.send(x.d, x.prefill("")+more)
