@@ -9,10 +9,10 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// BatchSpeed is how fast an engine writes for each of several requests that run at once.
+// BatchSpeed is an engine's decode speed per request at a given batch size.
 type BatchSpeed struct {
 	Requests int `json:"requests"`
-	// ContextTokens is the length of each request, and 0 for short ones.
+	// ContextTokens is the context length of each request, or 0 for short contexts.
 	ContextTokens int `json:"context_tokens,omitempty"`
 	// Speed is in tokens a second, for each request.
 	Speed float64 `json:"decode_tokens_per_s"`
@@ -26,7 +26,7 @@ const (
 	minBatchSpeed, maxBatchSpeed = 0.01, 1e7
 )
 
-// givenError is the share by which a speed that the user has measured may be off.
+// givenError is the assumed relative error of a speed that the user has measured.
 const givenError = 0.02
 
 // BatchSpeeds is the value of --batch-speeds.
@@ -56,7 +56,7 @@ func ParseBatchSpeeds(text string) (list BatchSpeeds, err error) {
 func parseBatchSpeed(item string) (b BatchSpeed, ok bool) {
 	batch, speed, _ := strings.Cut(item, "=")
 	requests, tokens, hasTokens := strings.Cut(batch, "x")
-	// What can't be read is 0 or very large, and so out of bounds.
+	// An unparsable number becomes 0 or very large, and so fails the bounds checks.
 	b.Requests, _ = strconv.Atoi(requests)
 	b.ContextTokens, _ = strconv.Atoi(tokens)
 	b.Speed, _ = strconv.ParseFloat(speed, 64)
@@ -66,7 +66,7 @@ func parseBatchSpeed(item string) (b BatchSpeed, ok bool) {
 	return b, b.Requests >= 2 && b.Requests <= maxBatchRequests && b.Speed >= minBatchSpeed && b.Speed <= maxBatchSpeed
 }
 
-// String returns what ParseBatchSpeeds reads.
+// String formats the list in the syntax of ParseBatchSpeeds.
 func (list BatchSpeeds) String() string {
 	items := make([]string, len(list))
 	for i, b := range list {
@@ -88,7 +88,8 @@ func (list BatchSpeeds) on(p *engine.Profile) (speeds BatchSpeeds) {
 	return speeds
 }
 
-// penaltyOf returns what these speeds say against a growth, on an engine whose lone step takes so many seconds.
+// penaltyOf returns the penalty for how far a growth misses these speeds. loneStep is the engine's
+// step time for a single request, in seconds.
 func (list BatchSpeeds) penaltyOf(g growth, loneStep float64) (sum float64) {
 	for _, b := range list {
 		step := loneStep * g.stepAt(load{requests: float64(b.Requests), contextTokens: float64(b.Requests) * float64(b.ContextTokens)})

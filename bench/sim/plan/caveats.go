@@ -9,7 +9,7 @@ import (
 	"kvca/bench/sim/recording"
 )
 
-// The caveats of a plan, beside the caveats of its recording.
+// These are the caveats that a plan can have, in addition to those of its recording.
 const (
 	caveatPoorMatch = "poor match"
 	caveatUntested  = "untested speeds"
@@ -20,13 +20,16 @@ const (
 	caveatNoWaiting = "clients don't wait"
 )
 
-// maxSpeedGap is the share by which recorded engines may differ in their time per token, and count as equal.
+// maxSpeedGap is the relative difference in time per token up to which recorded engines count as
+// equal.
 const maxSpeedGap = 0.1
 
-// maxBusyFactor is by how much the requests that run at once may differ between a file and its simulation.
+// maxBusyFactor is the factor by which the number of concurrent requests may differ between a
+// recording and its simulation.
 const maxBusyFactor = 2
 
-// maxUnwaitingShare is the share of the requests that may be later turns without the times of their answers.
+// maxUnwaitingShare is the largest acceptable fraction of requests that are follow-ups without a
+// recorded response time.
 const maxUnwaitingShare = 0.2
 
 func (p *Plan) caveat(applies bool, caveat string) {
@@ -35,17 +38,18 @@ func (p *Plan) caveat(applies bool, caveat string) {
 	}
 }
 
-// judgeAnswer keeps the match good only if it has tested what this answer depends on, and adds the caveats of
-// the fit and of the file.
+// judgeAnswer downgrades a good match unless the match has tested the speeds that the plan's result
+// depends on. It also adds the caveats of the fit and of the recording.
 //
-// A caveat is the few words that stand for a note beside the number of engines.
+// A caveat is the short form of a note, which is printed next to the number of engines.
 func (p *Plan) judgeAnswer(r *recording.Recording, f *Fit, w *sizing) {
 	if misses := f.missesTPOT(); p.Match == "good" && p.TargetTPOT > 0 && misses != nil {
 		p.Match = "poor"
 		p.note(true, "the simulation matches the recording poorly for --tpot-p90, so do not use it to size a fleet: %s", misses[0])
 	}
-	// A lone request's speed matters for engines that are less busy than the recorded ones. A known growth stands in for it, but not as far as
-	// the nearly idle engines by which a plan finds that no fleet is enough.
+	// The speed of a single request matters for engines that are less busy than the recorded ones.
+	// A known growth can substitute for it, except for the nearly idle engines from which a plan
+	// concludes that no fleet is enough.
 	needed := p.Setups[0].Needed
 	if p.Match == "good" && !isKnown(p.Sources.Decode) && (needed == 0 || needed > f.Config.Backends && !isKnown(p.Sources.Growth)) {
 		p.Match = "unknown"
@@ -63,7 +67,8 @@ func (p *Plan) judgeAnswer(r *recording.Recording, f *Fit, w *sizing) {
 	p.Caveats = append(p.Caveats, r.Caveats...)
 }
 
-// judgeRange keeps a plan from being good if the engines that explain its file need different fleets.
+// judgeRange downgrades a good match if the engine profiles that explain the recording need
+// different fleet sizes.
 func (p *Plan) judgeRange() {
 	if p.Range == nil {
 		return
@@ -79,8 +84,9 @@ func (p *Plan) judgeRange() {
 	p.caveat(true, caveatRange)
 }
 
-// judgeSpeedGap keeps a plan for a TPOT from being good if the recorded engines differed in speed. More engines don't make the slow
-// ones any faster, and the simulated ones are all alike.
+// judgeSpeedGap downgrades a good match if the plan has a TPOT target and the recorded engines
+// differed in speed. More engines don't make the slow ones any faster, and the simulated ones are
+// all alike.
 func (p *Plan) judgeSpeedGap(gap float64) {
 	if gap <= maxSpeedGap {
 		return
@@ -93,7 +99,8 @@ func (p *Plan) judgeSpeedGap(gap float64) {
 	p.caveat(true, caveatUnequal)
 }
 
-// checkEngineNumbers warns if the engines that a file names are incomplete, or contradict --backends.
+// checkEngineNumbers warns if the recording's engine numbers are incomplete, or contradict
+// --backends.
 func (p *Plan) checkEngineNumbers(r *recording.Recording) {
 	named, unnumbered := countEngines(r.Lines)
 	p.note(named > 0 && unnumbered > 0, "%d of %d requests do not say which engine served them, which may widen the plan's range: "+
@@ -102,8 +109,9 @@ func (p *Plan) checkEngineNumbers(r *recording.Recording) {
 		"unless engines came and went", engines(named))
 }
 
-// checkTurnsWait warns if many requests are later turns that can't be played behind the answer before them. Slow answers then
-// lower no rate, so that a fleet passes which would hold up the real clients.
+// checkTurnsWait warns if many requests are follow-ups that can't be replayed after the previous
+// response, because its end was not recorded. Slow responses then don't lower the request rate, so
+// a fleet can pass that would slow down the real clients.
 func (p *Plan) checkTurnsWait(lines []*recording.Line) {
 	unwaiting := 0
 	for _, l := range lines {
@@ -117,8 +125,8 @@ func (p *Plan) checkTurnsWait(lines []*recording.Line) {
 	p.caveat(many, caveatNoWaiting)
 }
 
-// compareBusy is the one test of a file that has times of answers, but too little for a fit: about as many requests
-// must run at once in the simulation as in the file.
+// compareBusy is the only check for a recording that has response times, but not enough data for a
+// fit. The simulation must have about as many concurrent requests as the recording.
 func (p *Plan) compareBusy(w *sizing) {
 	timed := slices.DeleteFunc(slices.Clone(w.lines), func(l *recording.Line) bool { return l.Duration == 0 || l.Unanswered != "" })
 	if len(timed) < max(minStreamed, len(w.lines)/2) {
@@ -132,7 +140,8 @@ func (p *Plan) compareBusy(w *sizing) {
 	p.caveat(unlike, caveatUnlike)
 }
 
-// doubt is what stands beside each figure that the notes warn of, "" if they don't.
+// doubt returns the caveats in parentheses, to be printed after each affected figure. It returns ""
+// if there are none.
 func (p *Plan) doubt() string {
 	if len(p.Caveats) == 0 {
 		return ""

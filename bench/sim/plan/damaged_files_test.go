@@ -16,14 +16,16 @@ import (
 
 var damagedFiles = flag.Int("files", 40, "how many damaged files to plan; each has its number as its seed")
 
-// damage is what happens to a file on its way to a plan. It changes the requests, or else the lines.
+// damage is a defect that an input file may have. It changes either the requests or the file's
+// lines.
 type damage struct {
 	name string
-	// formats are those that it can happen to, "" for all.
+	// formats are the file formats that can have this damage, or "" for all.
 	formats string
 	request func(q *knownRequest, random *rand.Rand)
 	lines   func(lines []string, random *rand.Rand) []string
-	// cause is what a message must say if the plan is off. Without one, the plan must be right.
+	// cause is the text that a message must contain if the plan is wrong. If it is empty, the plan
+	// must be right.
 	cause string
 }
 
@@ -82,7 +84,7 @@ var damages = []damage{
 	}},
 }
 
-// write returns the known traffic with these damages, which keep the order of the list.
+// write renders the known traffic in this format, with the damages applied in the given order.
 func (f fileFormat) write(damages []damage, random *rand.Rand) string {
 	var lines []string
 	for _, q := range knownTraffic() {
@@ -101,7 +103,8 @@ func (f fileFormat) write(damages []damage, random *rand.Rand) string {
 	return strings.TrimPrefix(f.header+"\n", "\n") + strings.Join(lines, "\n") + "\n"
 }
 
-// planFile returns the engines that a file needs, 0 if it is refused, and all that is said of it.
+// planFile returns the number of engines that a file needs, or 0 if the file is rejected, and all
+// errors, warnings and caveats about it.
 func planFile(t *testing.T, text string, guess int) (engines int, said string) {
 	r, err := recording.Open(simtest.WriteFile(t, "traffic", text), recording.Options{})
 	if err != nil {
@@ -121,7 +124,8 @@ func TestDamagedFilesGiveTheCleanPlanOrNameTheCause(t *testing.T) {
 	checkDamagedFiles(t, fileFormats[:1], 1)
 }
 
-// checkDamagedFiles plans so many damaged files, in each of the formats in turn. The first format must be the recording.
+// checkDamagedFiles plans the given number of damaged files, cycling through the formats. The first
+// format must be KVCA's own recording format.
 func checkDamagedFiles(t *testing.T, formats []fileFormat, files int) {
 	clean := make(map[string]int)
 	for _, f := range formats {

@@ -11,7 +11,8 @@ import (
 	"kvca/bench/sim/recording"
 )
 
-// countEngines returns how many engines the answered lines name, and how many of those lines name none.
+// countEngines returns the number of distinct engines that served the answered requests, and the
+// number of those requests without an engine number.
 func countEngines(lines []*recording.Line) (engines, unnumbered int) {
 	numbers := make(map[int]bool)
 	for _, l := range lines {
@@ -26,17 +27,19 @@ func countEngines(lines []*recording.Line) (engines, unnumbered int) {
 	return len(numbers), unnumbered
 }
 
-// hasEngineNumbers reports whether each line says which engine answered. With fewer numbers than
-// the fleet has engines, a number may stand for several, as the number of a load balancer does.
+// hasEngineNumbers reports whether each request says which engine served it. It is false if there
+// are fewer distinct numbers than engines, because a number may then stand for several engines, as
+// with a load balancer.
 func hasEngineNumbers(lines []*recording.Line, fleetEngines int) bool {
 	engines, unnumbered := countEngines(lines)
 	return unnumbered == 0 && engines >= fleetEngines
 }
 
-// prefills is the work on some prompts: their number, their computed tokens, and the pairs of tokens that attention compares.
+// prefills is an amount of prefill work: the number of prompts, their computed tokens, and the
+// token pairs that attention compares.
 type prefills struct{ prompts, tokens, pairs float64 }
 
-// secondsOn returns how long that work stalls an engine's answers.
+// secondsOn returns how long that work stalls decoding on an engine with the given profile.
 func (w prefills) secondsOn(p *engine.Profile) float64 {
 	return w.tokens*p.PerPromptToken.Seconds() + w.pairs*float64(p.PairPicos)/1e12
 }
@@ -44,7 +47,8 @@ func (w prefills) secondsOn(p *engine.Profile) float64 {
 // prefillLog has each engine's prefills, in the order of their ends.
 type prefillLog map[int][]prefillEnd
 
-// prefillEnd is the time of a first token in seconds, and its engine's work on prompts up to then.
+// prefillEnd is the time of a first token in seconds, and its engine's cumulative prefill work up
+// to then.
 type prefillEnd struct {
 	at    float64
 	total prefills
@@ -60,7 +64,8 @@ func prefillLogOf(all answers) prefillLog {
 	return log
 }
 
-// beside returns what an answer's engine prefilled while it wrote that answer, for each token after the first. The answer is in the log.
+// beside returns the prefill work that an engine did while it decoded response a, per output token
+// after the first. a must be in the log.
 func (log prefillLog) beside(a sim.Answer) prefills {
 	ends := log[a.Backend]
 	totalAt := func(seconds float64) prefills {
@@ -70,43 +75,48 @@ func (log prefillLog) beside(a sim.Answer) prefills {
 	return prefills{(to.prompts - from.prompts) / tokens, (to.tokens - from.tokens) / tokens, (to.pairs - from.pairs) / tokens}
 }
 
-// answersPerSample is how many answers count as one in a standard error. Those that ran side by side share their luck.
+// answersPerSample is how many responses count as one independent sample in a standard error,
+// because concurrent responses are correlated.
 const answersPerSample = 4
 
 var (
-	// requestBands are the percentiles that part the answers by the requests on their engines. The ends show most of a growth.
+	// requestBands are the percentile ranges that group responses by the number of concurrent
+	// requests on their engines. The extremes reveal the most about a growth.
 	requestBands = [][2]int{{0, 5}, {5, 25}, {25, 75}, {75, 95}, {95, 100}}
-	// contextBands part them by the length of those requests, which tells a dense model's growth
-	// from the growth of experts.
+	// contextBands group responses by the context length of those requests, which distinguishes a
+	// dense model from a mixture of experts.
 	contextBands = [][2]int{{0, 15}, {85, 100}}
 )
 
-// timesByLoad has a file's times per token in bands of similar loads.
+// timesByLoad holds a recording's times per token, grouped into bands of similar load.
 //
-// A file that says which engine wrote each answer shows what ran beside that answer. Say that tokens took 20 ms beside 10 other
-// answers, and 26 ms beside 20, after the stalls for prompts are taken off. That rules out a growth whose step gets only 10 %
-// longer there.
+// A recording that says which engine served each response shows what ran concurrently with it.
+// Suppose that, after subtracting prefill stalls, tokens took 20 ms with 10 other responses and 26
+// ms with 20. That rules out a growth whose step gets only 10 % longer between these loads.
 type timesByLoad struct {
 	answers []loadedAnswer
 	bands   []band
-	// answersOfEngine counts them by engine.
+	// answersOfEngine counts the responses per engine.
 	answersOfEngine []float64
 }
 
-// loadedAnswer is one answer's seconds per token, with its engine's load. stall is the part of it that the prompts should have taken.
+// loadedAnswer is one response's seconds per token, with its engine's load. stall is the part of
+// that time that concurrent prefills are expected to have taken.
 type loadedAnswer struct {
 	seconds, stall float64
 	load           load
 	engine         int // an index, from 0
 }
 
-// band has the indexes of some answers. tolerance is the share by which real engines may differ from simulated ones at its load.
+// band holds the indexes of responses with a similar load. tolerance is the relative amount by
+// which real engines may differ from simulated ones at that load.
 type band struct {
 	answers   []int
 	tolerance float64
 }
 
-// newTimesByLoad takes at least minTokenTimes of a file. A prompt takes so many steps on engines of that profile.
+// newTimesByLoad needs at least minTokenTimes times. stepsPerPrompt is the number of steps that a
+// prefill takes with profile p.
 func newTimesByLoad(times tokenTimes, p *engine.Profile, stepsPerPrompt float64) *timesByLoad {
 	times = times.withoutBuffered()
 	b, indexes := new(timesByLoad), make(map[int]int)
@@ -125,9 +135,9 @@ func newTimesByLoad(times tokenTimes, p *engine.Profile, stepsPerPrompt float64)
 	return b
 }
 
-// withoutBuffered leaves out the answers that seem over twice as fast as the median of those with
-// the nearest loads. Their first output came late, as the output of a buffered tool call or after
-// hidden reasoning does.
+// withoutBuffered drops the responses that seem over twice as fast as the median of those with the
+// most similar loads. Their first output came late, as with a buffered tool call or hidden
+// reasoning.
 func (times tokenTimes) withoutBuffered() (kept tokenTimes) {
 	const neighbours = 10 // on each side
 	byLoad := slices.SortedFunc(slices.Values(times), func(a, b tokenTime) int { return cmp.Compare(a.load.requests, b.load.requests) })
@@ -140,7 +150,7 @@ func (times tokenTimes) withoutBuffered() (kept tokenTimes) {
 	return kept
 }
 
-// addBands parts the answers by a figure of their loads. usual is the mean seconds per token.
+// addBands groups the responses by one figure of their loads. usual is the mean seconds per token.
 func (b *timesByLoad) addBands(percentiles [][2]int, usual float64, figure func(load) float64) {
 	order := make([]int, len(b.answers))
 	for i := range order {
@@ -157,7 +167,7 @@ func (b *timesByLoad) addBands(percentiles [][2]int, usual float64, figure func(
 	}
 }
 
-// penaltyOf returns what the bands say against a growth.
+// penaltyOf returns the penalty for how far a growth misses the times in the bands.
 func (b *timesByLoad) penaltyOf(g growth) (sum float64) {
 	misses, _ := b.missesOf(g)
 	for _, band := range b.bands {
@@ -173,8 +183,9 @@ func (b *timesByLoad) penaltyOf(g growth) (sum float64) {
 	return sum
 }
 
-// missesOf returns the share of each answer's time that a growth leaves unexplained, beyond the mean of its engine, and those means.
-// A slower engine holds more requests, and would else make the load seem to be the cause.
+// missesOf returns each response's relative residual under a growth, minus the mean residual of its
+// engine, and those means. Without that correction, a slower engine, which holds more requests,
+// would make the load look like the cause.
 func (b *timesByLoad) missesOf(g growth) (misses, engineMeans []float64) {
 	stepScale, stallScale := b.scalesOf(g)
 	misses, engineMeans = make([]float64, len(b.answers)), make([]float64, len(b.answersOfEngine))
@@ -188,10 +199,10 @@ func (b *timesByLoad) missesOf(g growth) (misses, engineMeans []float64) {
 	return misses, engineMeans
 }
 
-// speedGap returns the share by which the slowest engine takes longer for a token than the fastest at the same load, beyond what
-// chance explains. It is 0 or more.
+// speedGap returns how much longer, relatively, the slowest engine takes for a token than the
+// fastest at the same load, beyond what chance explains. It is 0 or more.
 func (b *timesByLoad) speedGap(g growth) float64 {
-	const deviations = 3 // that chance gives among some hundred engines
+	const deviations = 3 // standard deviations that occur by chance among a few hundred engines
 	misses, engineMeans := b.missesOf(g)
 	var variance float64
 	for _, miss := range misses {
@@ -206,8 +217,9 @@ func (b *timesByLoad) speedGap(g growth) float64 {
 	return max((slowest-fastest)/(1-slowest), 0)
 }
 
-// scalesOf returns the factors with which a growth's steps and the stalls come closest to the answers' times, by least squares of
-// the relative errors. So no error in the fitted speeds counts against the growth.
+// scalesOf returns the factors for a growth's step times and for the stalls that best fit the
+// responses' times, by least squares of the relative errors. Scaling keeps an error in the fitted
+// speeds from counting against the growth.
 func (b *timesByLoad) scalesOf(g growth) (stepScale, stallScale float64) {
 	var steps, stalls, stepSquares, stallSquares, products float64
 	for _, a := range b.answers {
@@ -218,7 +230,7 @@ func (b *timesByLoad) scalesOf(g growth) (stepScale, stallScale float64) {
 		stallSquares += stall * stall
 		products += step * stall
 	}
-	if determinant := stepSquares*stallSquares - products*products; determinant > 0 { // else no answer was stalled
+	if determinant := stepSquares*stallSquares - products*products; determinant > 0 { // otherwise no response was stalled
 		stallScale = max((stepSquares*stalls-products*steps)/determinant, 0)
 	}
 	return (steps - stallScale*products) / stepSquares, stallScale

@@ -24,7 +24,7 @@ func TestEngineNumbersNarrowThePlanOfABusyFleet(t *testing.T) {
 	}
 }
 
-func TestOwnLoadsRuleOutADenseModelAlsoAmongUnequalEngines(t *testing.T) {
+func TestPerEngineLoadsRuleOutADenseModelEvenWithUnequalEngines(t *testing.T) {
 	d := questionsOn(t, engine.ProfileDeepSeekV3)
 	for _, d.slower = range []float64{1, 1.2} {
 		byLoad := newTimesByLoad(tokenTimesOf(d.play(t, 3, "cost"), 1).middle(), &d.truth, 1)
@@ -35,7 +35,7 @@ func TestOwnLoadsRuleOutADenseModelAlsoAmongUnequalEngines(t *testing.T) {
 	}
 }
 
-func TestAnswersThatCameAtOnceDoNotHideTheGrowth(t *testing.T) {
+func TestBufferedResponsesDoNotDistortTheGrowth(t *testing.T) {
 	d := questionsOn(t, engine.ProfileDeepSeekV3)
 	all := d.play(t, 4, "cost")
 	for i := 0; i < len(all); i += 50 {
@@ -79,7 +79,7 @@ func TestOverloadedFleetShowsNoSpeedGap(t *testing.T) {
 	}
 }
 
-func TestPlanTellsOfEngineNumbersThatDoNotFit(t *testing.T) {
+func TestPlanWarnsOfInconsistentEngineNumbers(t *testing.T) {
 	for name, c := range map[string]struct {
 		numbers            []int
 		recorded, backends int
@@ -100,7 +100,7 @@ func TestPlanTellsOfEngineNumbersThatDoNotFit(t *testing.T) {
 	}
 }
 
-// linesOfEngines has one answer for each number, and a refused request.
+// linesOfEngines returns one served request for each engine number, and one rejected request.
 func linesOfEngines(numbers []int) []*recording.Line {
 	lines := []*recording.Line{{Unanswered: tap.Refused}}
 	for _, number := range numbers {
@@ -109,7 +109,7 @@ func linesOfEngines(numbers []int) []*recording.Line {
 	return lines
 }
 
-func TestAnswerCountsOnlyWhatItsOwnEngineDidMeanwhile(t *testing.T) {
+func TestTokenTimeCountsOnlyConcurrentWorkOnItsOwnEngine(t *testing.T) {
 	answer := func(engine int, arrived, ttft, duration time.Duration, promptTokens int) sim.Answer {
 		return sim.Answer{
 			Backend: engine, Arrived: arrived * time.Second, TTFT: ttft * time.Second, Duration: duration * time.Second,
@@ -117,10 +117,10 @@ func TestAnswerCountsOnlyWhatItsOwnEngineDidMeanwhile(t *testing.T) {
 		}
 	}
 	times := tokenTimesOf(answers{
-		answer(1, 0, 1, 11, 900),  // writes from second 1 to 11
+		answer(1, 0, 1, 11, 900),  // decodes from second 1 to 11
 		answer(2, 1, 1, 20, 7000), // on another engine
-		answer(1, 2, 1, 4, 300),   // beside it for 3 s
-		answer(1, 9, 0, 10, 500),  // not streamed, and beside it for 2 s
+		answer(1, 2, 1, 4, 300),   // overlaps the first for 3 s
+		answer(1, 9, 0, 10, 500),  // non-streaming; overlaps the first for 2 s
 		answer(1, 10, 2, 5, 7000), // its first token comes later
 	}, 1)
 	if len(times) != 4 {

@@ -8,36 +8,41 @@ import (
 	"kvca/bench/sim/recording"
 )
 
-// excerpt is the part of a recording that a plan plays.
+// excerpt is the part of a recording that a plan replays.
 type excerpt struct {
 	lines []*recording.Line
-	// whole says that the file, or the time that the user chose, has no other requests.
+	// whole means that the excerpt has all requests of the file, or of the time range that the user
+	// chose.
 	whole bool
-	// settle is how long a fleet takes to show its lasting load, and rounds how often the lines are played for that.
+	// settle is how long a fleet takes to reach its steady state. rounds is how many times the
+	// lines are replayed to fill that time.
 	settle time.Duration
 	rounds int
 }
 
 const (
-	// requestsPerEngine bounds the part of a recording that is simulated, in a fleet of minEngines or more.
+	// requestsPerEngine limits the simulated part of a recording. A fleet counts as at least
+	// minEngines.
 	requestsPerEngine = 2500
 	minEngines        = 8
 	// tokensPerEngine bounds its prompt tokens likewise.
 	tokensPerEngine = 100_000_000
-	// settleAnswers is for how many answers' time a fleet must run to show its lasting load. It fills up
-	// slowly, since each further request slows the others down.
+	// settleAnswers is how long a fleet must run to reach its steady state, as a multiple of the
+	// response time. It fills up slowly, since each further request slows the others down.
 	settleAnswers = 20
-	// maxSettleTime and maxSettleRequests bound what is played for that.
+	// maxSettleTime and maxSettleRequests limit the traffic that is replayed to reach the steady
+	// state.
 	maxSettleTime     = time.Hour
 	maxSettleRequests = 100_000
-	// minRepeated is the shortest file that is taken for lasting traffic. A shorter one may be a burst.
+	// minRepeated is the shortest recording that is treated as sustained traffic and repeated. A
+	// shorter one may be a burst.
 	minRepeated = 45 * time.Second
-	// warmingFactor is how many times as large a share of its prompts the first half of a file may compute as
-	// the second. Beyond it, the caches were still filling.
+	// warmingFactor is the limit for the uncached fraction of prompt tokens in a recording's first
+	// half, relative to its second half. Above it, the caches were still warming up.
 	warmingFactor = 1.3
 )
 
-// maxRequests is how many of some lines a plan plays for a fleet.
+// maxRequests returns how many of the lines a plan replays for a fleet of the given size.
 func maxRequests(lines []*recording.Line, engines int) int {
 	tokens := 1
 	for _, l := range lines {
@@ -46,7 +51,8 @@ func maxRequests(lines []*recording.Line, engines int) int {
 	return max(min(requestsPerEngine, tokensPerEngine*len(lines)/tokens), recording.MinRequests) * max(engines, minEngines)
 }
 
-// newExcerpt takes the peak of a recording. If that is all there is, and it is short, it is repeated.
+// newExcerpt selects the peak of a recording. If the peak is the whole recording and is short, it
+// is repeated.
 func newExcerpt(r *recording.Recording, engines int, profile engine.Profile) excerpt {
 	peak := recording.Peak(r.Lines)
 	e := excerpt{settle: settleTime(peak, profile), rounds: 1}
@@ -64,8 +70,8 @@ func newExcerpt(r *recording.Recording, engines int, profile engine.Profile) exc
 	return e
 }
 
-// settleTime is settleAnswers times the time of an answer on an idle engine. Long answers weigh more, as they do
-// among those that run at any moment.
+// settleTime returns settleAnswers times the mean response time on an idle engine. The mean is
+// weighted by duration, because long responses are more likely to be running at any moment.
 func settleTime(lines []*recording.Line, p engine.Profile) time.Duration {
 	var sum, squares float64
 	for _, l := range lines {
@@ -76,7 +82,7 @@ func settleTime(lines []*recording.Line, p engine.Profile) time.Duration {
 	return recording.Millis(1000 * min(settleAnswers*squares/sum, maxSettleTime.Seconds()))
 }
 
-// inRounds repeats a workload as often as the excerpt's lines are played.
+// inRounds repeats a workload e.rounds times.
 func (e *excerpt) inRounds(once workload) workload {
 	if e.rounds <= 1 {
 		return once
@@ -85,7 +91,8 @@ func (e *excerpt) inRounds(once workload) workload {
 	return once.repeat(e.rounds, span(e.lines)+meanGap)
 }
 
-// whyTooShort says why a longer file may give another plan, "" if there is no sign of that.
+// whyTooShort returns the reason why a longer recording may give a different plan, or "" if nothing
+// suggests that.
 func (e *excerpt) whyTooShort(requests int) string {
 	half := len(e.lines) / 2
 	outlier := outlierAnswer(e.lines)
@@ -104,8 +111,9 @@ func (e *excerpt) whyTooShort(requests int) string {
 	return ""
 }
 
-// outlierAnswer returns the tokens of the longest answer if it outweighs all others together, and otherwise 0.
-// An answer weighs the square of its length, since both its memory and its time grow with that.
+// outlierAnswer returns the tokens of the longest response if it outweighs all others together, and
+// otherwise 0. A response's weight is the square of its length, since both its memory and its
+// duration grow with the length.
 func outlierAnswer(lines []*recording.Line) int {
 	var longest int
 	var weights float64
@@ -119,7 +127,7 @@ func outlierAnswer(lines []*recording.Line) int {
 	return longest
 }
 
-// novelShare is the part of the prompt tokens that must be computed.
+// novelShare returns the fraction of the prompt tokens that are not cached.
 func novelShare(lines []*recording.Line) float64 {
 	var novel, all int
 	for _, l := range lines {

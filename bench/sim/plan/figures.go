@@ -13,29 +13,29 @@ import (
 	"kvca/internal/quantile"
 )
 
-// Figures sum up a recording or a run. Times are in seconds.
+// Figures summarize a recording or a run. Times are in seconds.
 type Figures struct {
 	// HitRate is the cached share of the prompt tokens, and ComputedTokens the rest.
 	HitRate        float64 `json:"hit_rate"`
 	ComputedTokens int     `json:"computed_tokens"`
 	// TierHitRate is the share of the prompt tokens that came from a CPU tier. Only a simulation knows it.
 	TierHitRate float64 `json:"tier_hit_rate,omitempty"`
-	// Times to the first token, and per output token after it, are 0 if nothing was streamed.
+	// These are 0 if no response was streamed.
 	TTFTMean float64 `json:"ttft_mean_s"`
 	TTFTP90  float64 `json:"ttft_p90_s"`
 	TPOTP90  float64 `json:"tpot_p90_s"`
-	// AnswerMean runs from a request's arrival to the end of its answer.
+	// AnswerMean is the mean end-to-end latency.
 	AnswerMean float64 `json:"answer_mean_s"`
 }
 
-// warmUpShare is the part of the requests that no figure counts: simulated engines start idle, and the
-// recorded ones did not.
+// warmUpShare is the initial fraction of the requests that all figures ignore, because simulated
+// engines start idle and the recorded ones did not.
 const warmUpShare = 0.1
 
-// answers are in the order of arrival, and lack the warm-up.
+// answers are responses in arrival order, without the warm-up.
 type answers []sim.Answer
 
-// afterWarmUp sorts all by arrival, and returns those that count.
+// afterWarmUp sorts all by arrival, and drops the warm-up.
 func afterWarmUp(all []sim.Answer) answers {
 	slices.SortStableFunc(all, func(a, b sim.Answer) int { return cmp.Compare(a.Arrived, b.Arrived) })
 	return all[int(warmUpShare*float64(len(all))):]
@@ -43,7 +43,8 @@ func afterWarmUp(all []sim.Answer) answers {
 
 func recorded(lines []*recording.Line) answers { return afterWarmUp(answersOf(lines)) }
 
-// answersOf returns the answers of all lines. The first one arrives at time 0. Backend is the line's Engine.
+// answersOf converts all lines into responses. The first one arrives at time 0. Backend is the
+// line's Engine.
 func answersOf(lines []*recording.Line) []sim.Answer {
 	all := make([]sim.Answer, len(lines))
 	for i, l := range lines {
@@ -60,30 +61,33 @@ func answersOf(lines []*recording.Line) []sim.Answer {
 type Progress struct {
 	// Lines are the lines of the file that were read.
 	Lines atomic.Int64
-	// Runs are whole simulations of a fleet, and Requests the answers in all of them.
+	// Runs counts the simulations of a fleet, and Requests counts the responses in all of them.
 	Runs, Requests atomic.Int64
-	// Setups is how many a plan compares, and SetupsDone how many of them it has sized.
+	// Setups is the number of setups that the plan compares, and SetupsDone the number that it has
+	// sized.
 	Setups, SetupsDone atomic.Int64
 }
 
-// simulator makes runs until one fails. After that, each has no answers.
+// simulator runs simulations and keeps the first error. After an error, every run returns no
+// responses.
 type simulator struct {
 	ctx      context.Context
 	progress *Progress
 	err      error
-	// promptTokens counts the prompt tokens of all its runs, whose time depends mostly on that.
+	// promptTokens counts the prompt tokens of all runs, which largely determine their CPU time.
 	promptTokens int
 }
 
 func (s *simulator) run(cfg sim.Config, w workload) answers { return afterWarmUp(s.runWhole(cfg, w)) }
 
-// runWhole returns the answers to all of the workload's requests, in the order of their ends.
+// runWhole returns the responses to all of the workload's requests, in order of completion.
 func (s *simulator) runWhole(cfg sim.Config, w workload) []sim.Answer {
 	all, _ := s.runUntil(cfg, w, func(sim.Answer) bool { return false })
 	return all
 }
 
-// runUntil is runWhole, but ends early once isEnough returns true. That gets each answer of the workload.
+// runUntil is like runWhole, but stops early once isEnough returns true. isEnough is called with
+// each of the workload's responses.
 func (s *simulator) runUntil(cfg sim.Config, w workload, isEnough func(sim.Answer) bool) (all []sim.Answer, isStopped bool) {
 	if s.err != nil {
 		return nil, false
@@ -112,17 +116,18 @@ func (s *simulator) runUntil(cfg sim.Config, w workload, isEnough func(sim.Answe
 	return all[min(warmUp, len(all)):], isStopped
 }
 
-// lateAnswers counts the answers of a run that are slower than their targets allow for nine of ten.
+// lateAnswers counts the responses of a run that exceed the p90 latency targets.
 type lateAnswers struct {
 	ttft, tpot float64 // in seconds; a tpot of 0 is no target
 	requests   int     // of the whole run
 	answered   int
-	// warmAt is when as many requests had ended as warm a run up, so all that arrive later count.
+	// warmAt is the time at which the warm-up's number of requests had ended. Every later arrival
+	// is certain to be past the warm-up.
 	warmAt             time.Duration
 	lateTTFT, lateTPOT int
 }
 
-// add takes the next answer, and reports whether the run misses a target whatever its other answers are.
+// add counts the next response, and reports whether the run is now certain to miss a target.
 func (l *lateAnswers) add(a sim.Answer) (hasMissed bool) {
 	warmUp := int(warmUpShare * float64(l.requests))
 	l.answered++
@@ -147,7 +152,8 @@ func duration(a sim.Answer) float64 { return a.Duration.Seconds() }
 func arrival(a sim.Answer) float64  { return a.Arrived.Seconds() }
 func end(a sim.Answer) float64      { return (a.Arrived + a.Duration).Seconds() }
 
-// tpot is for answers that were decoded.
+// tpot returns the time per output token. The response must be streamed and have more than one
+// token.
 func tpot(a sim.Answer) float64 { return (a.Duration - a.TTFT).Seconds() / float64(a.OutputTokens-1) }
 
 func (all answers) where(holds func(sim.Answer) bool) answers {
@@ -158,17 +164,17 @@ func (all answers) streamed() answers {
 	return all.where(func(a sim.Answer) bool { return a.TTFT > 0 })
 }
 
-// decoded are the streamed answers of more than one token.
+// decoded returns the streamed responses of more than one token.
 func (all answers) decoded() answers {
 	return all.where(func(a sim.Answer) bool { return a.TTFT > 0 && a.OutputTokens > 1 })
 }
 
-// quantile is 0 without answers.
+// quantile returns 0 if there are no responses.
 func (all answers) quantile(q float64, of func(sim.Answer) float64) float64 {
 	return quantile.Of(all, q, of)
 }
 
-// mean is 0 without answers.
+// mean returns 0 if there are no responses.
 func (all answers) mean(of func(sim.Answer) float64) (mean float64) {
 	for _, a := range all {
 		mean += of(a) / float64(len(all))

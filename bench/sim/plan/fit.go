@@ -17,54 +17,63 @@ import (
 
 const (
 	speedRounds = 3
-	// maxCorrection bounds the factor of one round. Queues amplify a change, so larger steps oscillate.
+	// maxCorrection limits the factor by which one round of fitting changes a speed. Queues amplify
+	// a change, so larger steps oscillate.
 	maxCorrection = 1.5
-	// roundingTokens is what a request may need in a cache beyond its tokens, since its prompt and its answer are rounded to units.
+	// roundingTokens is the extra cache that a request may need because its prompt and its response
+	// are rounded to units of trace.UnitTokens.
 	roundingTokens = 2 * trace.UnitTokens
 )
 
-// Where a figure of the simulated engines comes from.
+// These are the possible sources of a parameter of the simulated engines.
 const (
 	given    = "given"    // by the user
 	reported = "reported" // by the recorded engines
 	fitted   = "fitted"   // to the recording
 	assumed  = "assumed"  // from the profile
-	unknown  = "unknown"  // it suits the recording, but so do others
+	unknown  = "unknown"  // consistent with the recording, but so are other values
 )
 
-// Engines is what the user says of the engines. Zero members are taken from the recording, or else assumed.
+// Engines is the user's description of the engines. Zero fields are taken from the recording, or
+// else assumed.
 type Engines struct {
-	// Count is how many served the traffic.
+	// Count is the number of engines that served the traffic.
 	Count int
-	// Profile is the name of the one to start from. DefaultProfile is used if nothing shows a speed.
+	// Profile is the name of the profile that the fit starts from. DefaultProfile is used if
+	// Profile is empty and no speed is given or recorded.
 	Profile, DefaultProfile string
 	// Unfitted keeps the profile, whatever the recording shows.
 	Unfitted bool
-	// CacheTokens is the size that an engine logs, which for a hybrid is less than its pool.
+	// CacheTokens is the cache size that an engine logs. For a hybrid model, this is less than its
+	// block pool.
 	CacheTokens int
-	// Attention is nil unless the user has named the model's kind.
+	// Attention is nil unless the user has specified the model's kind of attention.
 	Attention *engine.Attention
-	// CPUTier is the size of the tier of each engine, as a multiple of its GPU cache.
+	// CPUTier is the size of each engine's offloaded KV cache, as a multiple of its GPU cache.
 	CPUTier float64
 	// PrefillSpeed and DecodeSpeed are tokens a second, for one request on an idle engine.
 	PrefillSpeed, DecodeSpeed float64
-	// BatchSpeeds show how a step grows with its requests. They need DecodeSpeed.
+	// BatchSpeeds show how the step time grows with the batch size. They require DecodeSpeed.
 	BatchSpeeds BatchSpeeds
-	// KeepGrowth keeps the recording from changing how a step grows, for a Count that may not be the recorded one.
+	// KeepGrowth disables fitting the growth to the recording. It is for a Count that may differ
+	// from the recorded fleet's size.
 	KeepGrowth bool
 	// MaxRequests is how many one engine runs at once.
 	MaxRequests int
-	// Goal is the time to the first token that they are to meet. A miss that is tiny against it makes no match poor.
+	// Goal is the TTFT target. A TTFT error that is tiny compared with it does not make the match
+	// poor.
 	Goal time.Duration
 }
 
-// MaxTurnTokens is the longest turn of a file of agent sessions that the engines' cache holds. Such a file shows no size of a cache.
+// MaxTurnTokens returns the longest turn that fits in the engines' cache. It is for files of agent
+// sessions, which contain no cache size.
 func (e Engines) MaxTurnTokens() int {
 	start, _ := e.startProfile(0, 0) // NewFit reports an unknown profile
 	return max(cmp.Or(e.CacheTokens, start.KVTokens)-roundingTokens, 1)
 }
 
-// startProfile returns the profile that a fit starts from. A file has shown these seconds for one token, 0 for none.
+// startProfile returns the profile that a fit starts from. The arguments are the recorded seconds
+// per prompt token and per output token, or 0 if unknown.
 func (e Engines) startProfile(promptToken, outputToken float64) (engine.Profile, error) {
 	if e.PrefillSpeed > 0 {
 		promptToken = 1 / e.PrefillSpeed
@@ -83,13 +92,15 @@ type Sources struct {
 	Prefill string `json:"prefill_speed"`
 	Decode  string `json:"decode_speed"`
 	Cache   string `json:"cache_size"`
-	// Layout is of the model's kind of attention.
+	// Layout is the source of the model's kind of attention.
 	Layout string `json:"layout"`
-	// Growth is of how a step grows with the requests that run at once.
+	// Growth is the source of how the step time grows with the batch size.
 	Growth string `json:"batch_speeds"`
 	// MaxRequests is "" if it is the profile's.
 	MaxRequests string `json:"max_num_seqs,omitempty"`
-	// So are attention's share of a prefill, the front end's time for each prompt token, and the cost of a token from a CPU tier.
+	// These are the sources of attention's share of a prefill, the front end's time per prompt
+	// token, and the cost of loading a token from a CPU tier. Each is "" if the value is the
+	// profile's.
 	Attention string `json:"attention,omitempty"`
 	FrontEnd  string `json:"front_end,omitempty"`
 	TierLoad  string `json:"tier_load,omitempty"`
@@ -103,39 +114,44 @@ type Fit struct {
 	// Match is good, poor or unknown. Recorded and Simulated are zero if the recording could not be replayed.
 	Match               string
 	Recorded, Simulated Figures
-	// Notes say what is assumed, and what can't be trusted.
+	// Notes tell the user what is assumed, and what can't be trusted.
 	Notes []string
 	// LacksTier says that the engines have no CPU tier, and that the recording has more hits than their cache explains.
 	LacksTier bool
 
 	// start is the profile before any fitting. played is the part of the recording that is
-	// replayed. The method speeds of recorded and simulated returns the times per token that these
-	// answers show, and the time of a prompt token only if its argument is true.
+	// replayed. recorded and simulated are the responses in the recording and in the latest
+	// simulation.
 	start               engine.Profile
-	longest             int    // tokens that one request needs in a cache
-	least               speeds // that the recording proves; 0 where it proves none
+	longest             int    // cache tokens that the longest request needs
+	least               speeds // the minimum speeds that the recording proves; 0 where it proves none
 	batch               batch
-	goal                time.Duration // 0 during the fit, which heeds every miss
+	goal                time.Duration // 0 during the fit, so that no error is tolerated as tiny
 	played              workload
 	recorded, simulated answers
-	// overloaded says that most recorded requests waited. The batches were then full, and show little of other loads.
+	// overloaded means that most recorded requests were queued. The batches were then full, and
+	// reveal little about other loads.
 	overloaded bool
 	// needsCosts says that the prompts are long, or that the engines have a CPU tier. Their speeds then come from fitCosts.
 	needsCosts bool
 	// fittedToStalls says that the prefill speed comes from fitOverloaded.
 	fittedToStalls bool
-	// routerIsGuessed says that choosePolicy chose it, for several engines.
+	// routerIsGuessed means that choosePolicy guessed the routing policy of a fleet with several
+	// engines.
 	routerIsGuessed bool
 
-	// kinds has the usual growth of each kind that the engines may be of: dense, with experts, or both.
+	// kinds has the typical growth of each kind of model that is possible: dense, mixture of
+	// experts, or both.
 	kinds            []growth
 	batchSpeeds      BatchSpeeds
 	recordedTimes    tokenTimes
-	hasEngineNumbers bool    // the file says which engine wrote each answer
-	wholeRun         answers // simulated, with its warm-up
-	// speedGap is the share by which the slowest recorded engine took longer for a token than the fastest. It is 0 if that is unknown.
+	hasEngineNumbers bool    // the recording says which engine served each response
+	wholeRun         answers // the latest simulation, including its warm-up
+	// speedGap is how much longer, relatively, the slowest recorded engine took for a token than
+	// the fastest. It is 0 if that is unknown.
 	speedGap float64
-	// alternatives are engines that explain the recording, the fitted one first. It is empty if no growth was fitted.
+	// alternatives are the profiles that explain the recording, the fitted one first. It is empty
+	// if no growth was fitted.
 	alternatives []engine.Profile
 }
 
@@ -153,7 +169,8 @@ func NewFit(ctx context.Context, r *recording.Recording, e Engines, progress *Pr
 	return f, nil
 }
 
-// fitEngines makes one fit. With guessAttention, the file's hits may choose a hybrid model.
+// fitEngines makes one fit. With guessAttention, it may infer a hybrid model from the recording's
+// cache hits.
 func fitEngines(s *simulator, r *recording.Recording, e Engines, guessAttention bool) (*Fit, error) {
 	lines, fleet := r.Steady()
 	fleet.Engines = cmp.Or(e.Count, fleet.Engines)
@@ -194,7 +211,7 @@ func fitEngines(s *simulator, r *recording.Recording, e Engines, guessAttention 
 	return f, s.err
 }
 
-// describeFleet sets all of Config but the engines' profile.
+// describeFleet sets every field of Config except the engines' profile.
 func (f *Fit) describeFleet(fleet recording.Fleet, lines []*recording.Line) {
 	mostly := func(holds func(*recording.Line) bool) bool {
 		return 2*len(slices.DeleteFunc(slices.Clone(lines), holds)) < len(lines)
@@ -217,7 +234,7 @@ func (f *Fit) chooseSpeeds(e Engines) (err error) {
 	}
 	if decoded := f.recorded.decoded(); len(decoded) >= minStreamed {
 		f.Sources.Decode = fitted
-		outputToken = max(decoded.quantile(fasterShare, tpot)/maxCorrection, leastTime) // load has slowed them
+		outputToken = max(decoded.quantile(fasterShare, tpot)/maxCorrection, leastTime) // load has slowed the recorded responses
 	}
 	if f.start, err = e.startProfile(promptToken, outputToken); err != nil {
 		return err
@@ -236,13 +253,15 @@ func (f *Fit) chooseSpeeds(e Engines) (err error) {
 		f.guessCosts(e)
 		return nil
 	}
-	// The first guess is too fast, since the figures of an overloaded simulation show nothing.
+	// The first guess is deliberately too fast, since an overloaded simulation gives no useful
+	// figures.
 	f.correctSpeeds(speeds{p.Overhead.Seconds(), maxCorrection * p.PerPromptToken.Seconds(), maxCorrection * p.DecodeStep.Seconds()}, math.Inf(1))
 	f.keepPlausible()
 	return nil
 }
 
-// correctSpeeds moves the profile, which has shown these speeds, toward the recorded ones.
+// correctSpeeds moves the profile toward the recorded speeds. shown are the speeds that its
+// simulation gave, and limit is the largest factor of change.
 func (f *Fit) correctSpeeds(shown speeds, limit float64) {
 	if !f.timed() {
 		return
@@ -260,11 +279,11 @@ func (f *Fit) correctFirstTokens(shown speeds, limit float64) {
 	if f.Sources.Prefill == fitted {
 		scalePrefill(p, correction(want.promptToken, shown.promptToken, limit))
 	}
-	fastest := f.recorded.streamed().quantile(0.01, ttft) // what lies above it is waiting, which more engines would end
+	fastest := f.recorded.streamed().quantile(0.01, ttft) // any time above this is queueing, which more engines would remove
 	p.Overhead = recording.Millis(1000 * min(max(p.Overhead.Seconds()+want.fixed-shown.fixed, 0), fastest))
 }
 
-// correction returns the factor that turns one time into another, from 1/limit to limit.
+// correction returns want/shown, clamped to the range from 1/limit to limit.
 func correction(want, shown, limit float64) float64 {
 	return min(max(max(want, leastTime)/max(shown, leastTime), 1/limit), limit)
 }
@@ -301,7 +320,8 @@ func (f *Fit) replay(s *simulator, e Engines) {
 	if f.Sources.Decode != assumed && !e.KeepGrowth {
 		f.fitGrowth(s)
 	}
-	// The cache was sized at the first guess of the speeds. Slower engines run more requests at once, which leaves less of it for hits.
+	// The cache was sized with the first guess of the speeds. Slower engines run more requests at
+	// once, which leaves less memory for cached prefixes.
 	if f.Sources.Cache == fitted && f.simulated.figures().HitRate < f.recorded.figures().HitRate-hitTolerance {
 		f.fitGPUCache(s)
 		f.simulate(s)
@@ -311,19 +331,21 @@ func (f *Fit) replay(s *simulator, e Engines) {
 	f.markUnknownSpeeds()
 }
 
-// simulate plays the recording on the engines as they are fitted so far.
+// simulate replays the recording on the engines as they are fitted so far.
 func (f *Fit) simulate(s *simulator) {
 	f.wholeRun = s.runWhole(f.Config, f.played)
 	f.simulated = afterWarmUp(f.wholeRun)
 }
 
-// timed reports whether the times of the recorded answers could be compared with simulated ones.
+// timed reports whether the recording has enough streamed responses to compare its times with
+// simulated ones.
 func (f *Fit) timed() bool { return len(f.recorded.streamed()) >= minStreamed }
 
-// A match is good within these differences of the hit rate, and of times relative to the recorded ones.
+// A match is good if the hit rate is within hitTolerance, and the times are within the other two
+// tolerances relative to the recorded ones.
 const hitTolerance, meanTolerance, p90Tolerance = 0.03, 0.15, 0.25
 
-// goalTolerance is the share of its goal by which a time to the first token may always differ.
+// goalTolerance is the TTFT error that is always tolerated, as a fraction of the TTFT target.
 const goalTolerance = 0.025
 
 func (f *Fit) judgeMatch() {
@@ -350,14 +372,15 @@ func (f *Fit) misses() (misses []string) {
 		missesTime("the mean response", got.AnswerMean, want.AnswerMean, meanTolerance*want.AnswerMean))
 }
 
-// missesTPOT is misses for the figure that only some answers depend on.
+// missesTPOT is like misses, for the TPOT. Only plans with a TPOT target depend on that figure.
 func (f *Fit) missesTPOT() []string {
 	return missesTime("the TPOT p90", f.Simulated.TPOTP90, f.Recorded.TPOTP90, p90Tolerance*f.Recorded.TPOTP90)
 }
 
-// tpotShortfall returns the share by which the recorded TPOT p90 is above the simulated one, from 0 to p90Tolerance. The fit gives the
-// engines the mean time per token. Unequal engines and speculative decoding spread the times further, on a fleet of any size.
-// An overloaded fleet has its slowest tokens from preemptions, which more engines would end, so it has no shortfall.
+// tpotShortfall returns the fraction by which the recorded TPOT p90 is above the simulated one,
+// from 0 to p90Tolerance. The fit matches only the mean time per token. Unequal engines and
+// speculative decoding spread the times further, on a fleet of any size. An overloaded fleet has
+// its slowest tokens from preemptions, which more engines would remove, so it has no shortfall.
 func (f *Fit) tpotShortfall() float64 {
 	if f.overloaded || f.Simulated.TPOTP90 == 0 {
 		return 0
@@ -365,7 +388,8 @@ func (f *Fit) tpotShortfall() float64 {
 	return min(max(f.Recorded.TPOTP90/f.Simulated.TPOTP90-1, 0), p90Tolerance)
 }
 
-// missesTime is nil for a time that is within the tolerance. All are in seconds.
+// missesTime describes a time that is outside the tolerance, and otherwise returns nil. All times
+// are in seconds.
 func missesTime(name string, got, want, tolerance float64) []string {
 	if math.Abs(got-want) <= tolerance {
 		return nil
@@ -426,7 +450,8 @@ func (f *Fit) noteMissedBatchSpeeds() {
 		"simulated engines have %v: each speed must be that of one request, and not the sum of all", simulated)
 }
 
-// noteSlowerAnswers warns if even the faster recorded answers took twice as long for a token as an assumed speed says.
+// noteSlowerAnswers warns if even the faster recorded responses took over twice as long per token
+// as the assumed decode speed implies.
 func (f *Fit) noteSlowerAnswers(r *recording.Recording) {
 	decoded := recorded(r.Lines).decoded()
 	if f.Sources.Decode != assumed || len(decoded) < minStreamed {
@@ -456,7 +481,8 @@ func (f *Fit) whyUnfitted(r *recording.Recording) string {
 	return "the times to first token vary too much to show the effect of prompt size"
 }
 
-// FittedFlags returns the flags that would give the speeds and the cache size which rest on the recording, "" if none does.
+// FittedFlags returns the flags that reproduce the speeds and the cache size that were derived from
+// the recording, or "" if none were.
 func (f *Fit) FittedFlags() string {
 	var flags []string
 	add := func(source, flag string, value float64) {
@@ -503,26 +529,30 @@ func (f *Fit) String() string {
 		describeGrowth(p), f.Sources.Growth, cache, f.describeCosts(), p.Name, hardware[p.Name])
 }
 
-// Bounds of a fit, in seconds. Without them, a queue would pass for a fixed delay, and an engine that is unlike the
-// simulated one would get speeds that none has.
+// These are the bounds of a fit, with times in seconds. Without them, queueing would be mistaken
+// for a fixed delay, and an engine that differs from the simulated model would get impossible
+// speeds.
 const (
 	// maxOverhead is the longest time that a request spends outside its engine's queue and steps.
 	maxOverhead    = 0.5
 	minPromptToken = 1.0 / 2_000_000
 	minOutputToken = 1.0 / 10_000
-	// maxSlowdown is how many times as long as a lone request the faster recorded answers may take for a token.
+	// maxSlowdown is the largest ratio between the time per token of the faster recorded responses
+	// and the fitted time of a single request.
 	maxSlowdown = 5
-	// maxExtrapolation is the same factor up to which those answers show a lone request's speed.
+	// maxExtrapolation is the value of that ratio up to which the speed of a single request counts
+	// as known.
 	maxExtrapolation = 1.25
-	// minStall is by what factor prefills must slow some answers, for that to show their speed. Engines whose
-	// prefills stall no answer would seem infinitely fast.
+	// minStall is the factor by which prefills must slow some responses before the prefill speed is
+	// inferred from that. Engines whose prefills stall no response would seem infinitely fast.
 	minStall = 1.15
-	// minPrefillTimeShare is the least part of their time that engines must compute prompts for that. Below it, large batches are
-	// what slows the answers.
+	// minPrefillTimeShare is the fraction of time that engines must spend on prefill for that
+	// inference. Below it, large batches are what slows the responses.
 	minPrefillTimeShare = 0.1
 )
 
-// keepPlausible moves the fitted figures of the profile into their bounds. What the recording proves goes first.
+// keepPlausible clamps the fitted figures of the profile to their bounds. The minimum speeds that
+// the recording proves take precedence.
 func (f *Fit) keepPlausible() {
 	p := &f.Config.Profile
 	p.Overhead = min(p.Overhead, recording.Millis(1000*maxOverhead))
@@ -538,8 +568,9 @@ func (f *Fit) keepPlausible() {
 
 func (f *Fit) shortestStep() float64 { return max(f.recorded.fasterStep()/maxSlowdown, minOutputToken) }
 
-// markUnknownSpeeds takes the mark fitted from each speed that the recording does not determine: one that ended
-// at its bound, that lies far beyond all that was recorded, or that the recorded times do not show.
+// markUnknownSpeeds changes the source from fitted to unknown for each speed that the recording
+// does not determine: a speed that ended at its bound, that is far beyond anything recorded, or
+// that the recorded times do not show.
 func (f *Fit) markUnknownSpeeds() {
 	const nearBound = 1.05
 	promptToken, step := f.Config.Profile.PerPromptToken.Seconds(), f.Config.Profile.DecodeStep.Seconds()
@@ -554,7 +585,8 @@ func (f *Fit) markUnknownSpeeds() {
 	}
 }
 
-// showsPrefillSpeed reports whether what the prefill speed was fitted to determines it: first tokens, or stalls.
+// showsPrefillSpeed reports whether the data that the prefill speed was fitted to, TTFTs or stalls,
+// determines that speed.
 func (f *Fit) showsPrefillSpeed() bool {
 	if !f.fittedToStalls && (!f.needsCosts || f.recorded.firstTokens().all.isSharp()) && !f.recorded.largePrefillsQueued(f.Config.Backends) {
 		return true
@@ -563,7 +595,8 @@ func (f *Fit) showsPrefillSpeed() bool {
 	return (f.fittedToStalls || f.needsCosts) && stalled && f.Match != "poor" && f.missesTPOT() == nil
 }
 
-// prefillTimeShare returns the part of the recorded time in which the fitted engines compute prompts.
+// prefillTimeShare returns the fraction of the recorded time in which the fitted engines compute
+// prompts.
 func (f *Fit) prefillTimeShare() float64 {
 	p := &f.Config.Profile
 	prefill := float64(f.Recorded.ComputedTokens) * p.PerPromptToken.Seconds()

@@ -14,17 +14,23 @@ import (
 )
 
 const (
-	// slackUnits is how exactly a file knows where two prompts part.
+	// slackUnits is the uncertainty, in units, of the position at which two recorded prompts
+	// diverge.
 	slackUnits = 2
-	// forksPerEngine is how many forks must have missed, to show checkpoints. Even behind round-robin, one would hit in 98 % of all files.
+	// forksPerEngine is how many forks per engine must have missed the cache to indicate
+	// checkpoints. With full attention, at least one would hit in 98 % of all recordings, even with
+	// round-robin.
 	forksPerEngine = 4
-	// minForkHits is how many forks must have hit, to show full attention.
+	// minForkHits is how many forks must have hit the cache to indicate full attention.
 	minForkHits = 3
-	// minMissedAnswers is how many later turns must have missed only the answer before them, to show that answers leave no checkpoint.
+	// minMissedAnswers is how many follow-ups must have hit the previous prompt but not its
+	// response, to indicate that responses leave no checkpoint.
 	minMissedAnswers = 10
-	// usualBlockTokens is the least block that is taken for linear attention, if too few different hits show it.
+	// usualBlockTokens is the smallest block size that is assumed for linear attention, if there
+	// are too few distinct hit lengths to show it.
 	usualBlockTokens = 512
-	// statesFullShare is how much of a cache a batch must take to fill it. The rest has shared prompts, and blocks that are part empty.
+	// statesFullShare is the fraction of a cache that a batch must occupy for the cache to count as
+	// full. The rest holds shared prompts and partly empty blocks.
 	statesFullShare = 0.75
 	// maxStateGroups is the most blocks that a simulated checkpoint takes.
 	maxStateGroups = 255
@@ -35,28 +41,32 @@ var attentionWords = map[engine.Attention]string{
 	engine.FullAttention: "full attention", engine.LinearAttention: "linear attention", engine.SlidingWindow: "sliding windows",
 }
 
-// hitPattern is where the hits of a file end.
+// hitPattern summarizes where the cache hits of a recording end.
 //
-// A hybrid model has linear attention or sliding windows, and its hits end only at checkpoints. If neither the user nor the
-// engines name the kind of attention, a file's cached tokens can show it in two ways:
+// A hybrid model has linear attention or sliding windows, and its hits end only at checkpoints. If
+// neither the user nor the engines specify the kind of attention, a recording's cached tokens can
+// show it in two ways:
 //
 //   - Hits of 1,088, 1,632 and 3,264 tokens are whole blocks of 544. Only linear attention has such large blocks.
 //   - The second question about a document "forks" from the middle of the first one's prompt. With full attention it hits if it reaches
 //     the same engine. A hybrid has no checkpoint there yet, so no such question ever hits.
 type hitPattern struct {
-	// blockTokens is the block of linear attention that the hits show, 0 for none.
+	// blockTokens is the linear-attention block size that the hits indicate, or 0 for none.
 	blockTokens int
-	// forks counts the requests that were the first to part from the middle of a prompt, and forkHits those that hit there.
+	// forks counts the requests that were the first to diverge from the middle of an earlier
+	// prompt. forkHits counts those that hit the cache up to that point.
 	forks, forkHits int
 	hasHits         bool
 }
 
-// hitPatternOf reads lines that ascend by arrival.
+// hitPatternOf computes the pattern of lines, which must be sorted by arrival.
 func hitPatternOf(lines []*recording.Line) (p hitPattern) {
-	// A name is in mayEnd once a request has had it. It is true where a hybrid may have a checkpoint.
+	// mayEnd has an entry for every unit ID seen so far. The entry is true where a hybrid model may
+	// have a checkpoint.
 	mayEnd := make(map[uint64]bool)
 	step, isBlock := recording.HitStep(lines)
-	// These are the tokens that a prompt shares with earlier ones, beyond its hit. Less than one step counts as a hit of no block.
+	// A shortfall is the number of tokens that a prompt shares with earlier ones, beyond its hit. A
+	// shared prefix of less than one step counts as a hit of zero blocks.
 	var shortfalls []int
 	for _, l := range lines {
 		names := l.Names()
@@ -88,8 +98,10 @@ func hitPatternOf(lines []*recording.Line) (p hitPattern) {
 	return p
 }
 
-// blockOfFewHits returns the block of linear attention that a few different multiples of step show, 0 for none. They show one only if most
-// hits end early: say each has 1,536 tokens of a system prompt of 1,800. It is then the least block that cuts the prompt so.
+// blockOfFewHits returns the linear-attention block size, or 0, for a recording whose hits have
+// only a few distinct lengths, all multiples of step. They indicate a block size only if most hits
+// end early, for example at 1,536 tokens of a system prompt of 1,800. The result is then the
+// smallest block size that would end the hit there.
 func blockOfFewHits(step int, shortfalls []int) int {
 	slices.Sort(shortfalls)
 	shortfall := shortfalls[len(shortfalls)/2]
@@ -104,7 +116,7 @@ func blockOfFewHits(step int, shortfalls []int) int {
 	return step
 }
 
-// kind returns the kind of attention that the hits look like, and false if they don't tell.
+// kind returns the kind of attention that the hits indicate, and false if they are inconclusive.
 func (p hitPattern) kind(engines int) (engine.Attention, bool) {
 	switch {
 	case p.blockTokens > 0:
@@ -115,7 +127,8 @@ func (p hitPattern) kind(engines int) (engine.Attention, bool) {
 	return engine.FullAttention, p.forkHits >= minForkHits
 }
 
-// chooseAttention sets the kind of attention and the sizes of its states. With guess, it goes by the hits of a fleet that reports no kind.
+// chooseAttention sets the kind of attention and the sizes of its states. With guess, it infers the
+// kind from the hits if the fleet reports none.
 func (f *Fit) chooseAttention(e Engines, fleet recording.Fleet, lines []*recording.Line, guess bool) {
 	var pattern hitPattern
 	told, isTold := fleet.Kind()
@@ -132,7 +145,7 @@ func (f *Fit) chooseAttention(e Engines, fleet recording.Fleet, lines []*recordi
 		kind, source = *e.Attention, given
 	case isTold:
 		kind, source = told, reported
-	case kind != engine.FullAttention, !guess: // the profile's stands
+	case kind != engine.FullAttention, !guess: // keep the profile's kind
 	case fleet.MaxCheckpoints > 0:
 		kind, source = engine.LinearAttention, fitted
 	case isShown:
@@ -151,8 +164,9 @@ func (f *Fit) chooseAttention(e Engines, fleet recording.Fleet, lines []*recordi
 	states.PromptsOnly = kind == engine.LinearAttention && !f.Config.SGLang && missesAnswers(lines, f.Config.EngineLayout().Profile.BlockTokens)
 }
 
-// missesAnswers reports whether hits in blocks of that size end with the prompt of the turn before, where its answer has filled another
-// block. Older vLLM saves no state there, and a template that drops the reasoning leaves that state unused.
+// missesAnswers reports whether hits usually end at the previous turn's prompt, even though that
+// turn's response filled another block of the given size. Older vLLM saves no state in a response,
+// and a chat template that drops the reasoning leaves that state unused.
 func missesAnswers(lines []*recording.Line, blockTokens int) bool {
 	turns := make(map[uint64]*recording.Line, len(lines))
 	var hit, missed int
@@ -175,7 +189,8 @@ func missesAnswers(lines []*recording.Line, blockTokens int) bool {
 
 func (f *Fit) attention() engine.Attention { return engine.Attention(f.Config.Layout) }
 
-// isGuessedHybrid reports whether only the file speaks for the hybrid that the engines have.
+// isGuessedHybrid reports whether the engines have a hybrid model that was only inferred from the
+// recording.
 func (f *Fit) isGuessedHybrid() bool {
 	return f.Sources.Layout == fitted && f.attention() != engine.FullAttention
 }
@@ -183,8 +198,8 @@ func (f *Fit) isGuessedHybrid() bool {
 // hitError is how far the simulated hit rate is from the recorded one.
 func (f *Fit) hitError() float64 { return math.Abs(f.Simulated.HitRate - f.Recorded.HitRate) }
 
-// loggedTokens returns the size that a simulated engine logs for a pool of so many tokens, as Profile.KVTokens has it. With full
-// attention the two are equal.
+// loggedTokens returns the cache size that a simulated engine logs for a pool of poolTokens, which
+// is the value for Profile.KVTokens. With full attention the two are equal.
 func (f *Fit) loggedTokens(poolTokens int) int {
 	cfg := f.Config
 	if cfg.Layout == sim.FullAttention {
@@ -196,13 +211,14 @@ func (f *Fit) loggedTokens(poolTokens int) int {
 	})
 }
 
-// batchTokens returns the size of a cache that the recorded batch just fills. Each request of a hybrid also holds a state.
+// batchTokens returns the size of a cache that the recorded batch just fills. Each request of a
+// hybrid model also holds a state.
 func (f *Fit) batchTokens() int {
 	return f.loggedTokens(f.batch.tokens + f.batch.requests*f.Config.EngineLayout().CheckpointTokens())
 }
 
-// statesFillCache reports whether the recorded batch of a hybrid fills a cache of that size. Its requests take about equally much
-// memory, so a full cache looks like a limit on their number.
+// statesFillCache reports whether the recorded batch of a hybrid model fills a cache of that size.
+// Its requests all take about the same memory, so a full cache looks like a limit on their number.
 func (f *Fit) statesFillCache(tokens int) bool {
 	return f.attention() != engine.FullAttention && tokens > 0 && float64(f.batchTokens()) >= statesFullShare*float64(tokens)
 }
@@ -217,7 +233,8 @@ func (f *Fit) stepsPerPrompt() float64 {
 	return 1 + f.recorded.mean(func(a sim.Answer) float64 { return float64(min(max(a.PromptTokens/block-a.CachedTokens/block, 0), 1)) })
 }
 
-// noteAttention says which kind is guessed or assumed, and names the flag.
+// noteAttention adds a note on the kind of attention that is guessed or assumed, which mentions the
+// --attention flag.
 func (f *Fit) noteAttention(e Engines, recorded recording.Layout) {
 	const flag = "for a model such as Qwen3.5 set --attention linear, and for one such as Gemma 3 --attention window"
 	told, isTold := recorded.Kind()
@@ -228,7 +245,7 @@ func (f *Fit) noteAttention(e Engines, recorded recording.Layout) {
 	case f.isGuessedHybrid():
 		f.note(true, "the file's cache hits look like those of a model with checkpoints, so the engines are fitted with %s: if your model has another kind, set --attention",
 			attentionWords[f.attention()])
-	case f.attention() != engine.FullAttention: // the user has named a hybrid's profile
+	case f.attention() != engine.FullAttention: // the user has chosen the profile of a hybrid model
 	case source == assumed:
 		f.note(true, "the file does not show the model's kind of attention, so full attention is assumed: %s", flag)
 	default:
@@ -236,7 +253,7 @@ func (f *Fit) noteAttention(e Engines, recorded recording.Layout) {
 	}
 }
 
-// describeAttention begins the description of an engine. It is "" for full attention.
+// describeAttention returns the first clause of an engine's description, or "" for full attention.
 func (f *Fit) describeAttention() string {
 	switch kind := f.attention(); {
 	case kind == engine.FullAttention:

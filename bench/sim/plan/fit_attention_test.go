@@ -15,7 +15,8 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// trafficOn returns a minute of an application on engines of the 8b profile. Linear attention has blocks of 784 tokens.
+// trafficOn returns one minute of an application's traffic for engines of the 8b profile. Linear
+// attention has blocks of 784 tokens.
 func trafficOn(attention engine.Attention, a trace.Application) *draw {
 	a.Share, a.Arrivals, a.Siblings, a.Skew, a.AnswerTokens = 1, trace.Steady, 1, 1, 200
 	d := &draw{truth: engine.Profile8B, attention: attention, application: a, to: math.MaxInt64}
@@ -30,7 +31,7 @@ var (
 	manyDocuments = trace.Application{Kind: "questions", Turns: 1, Prefixes: 60, PrefixTokens: 3000, OwnTokens: 1500}
 )
 
-// withoutLayout returns the recording of a release that kept none.
+// withoutLayout returns a recording without a cache layout, as older releases wrote it.
 func (d *draw) withoutLayout(t *testing.T, engines int) *recording.Recording {
 	r := d.record(t, engines, "")
 	r.Fleet.Layout = recording.Layout{}
@@ -46,7 +47,7 @@ func TestFitHasTheLayoutThatTheEnginesReported(t *testing.T) {
 		d.truth.States.Groups = 5
 		r := d.record(t, 2, "")
 		if attention != engine.FullAttention {
-			r.Fleet.GPUTokens /= 2 // what the gateway has learned for such prompts
+			r.Fleet.GPUTokens /= 2 // the effective size that the gateway has learned for such prompts
 		}
 		f := mustFit(t, r, Engines{})
 		got, want := f.Config.EngineLayout(), d.config(2, "cost").EngineLayout()
@@ -59,7 +60,7 @@ func TestFitHasTheLayoutThatTheEnginesReported(t *testing.T) {
 	}
 }
 
-func TestFitSavesStatesInAnswersOnlyIfTheEnginesDid(t *testing.T) {
+func TestFitSavesStatesInResponsesOnlyIfTheRecordedEnginesDid(t *testing.T) {
 	longtest.SkipIfShort(t)
 	var hitRates []float64
 	for _, promptsOnly := range []bool{false, true} {
@@ -101,10 +102,10 @@ func TestCachedTokensShowTheKindOfAttention(t *testing.T) {
 	}
 }
 
-func TestGuessedHybridGivesWayIfFullAttentionExplainsTheHitsBetter(t *testing.T) {
+func TestFitPrefersFullAttentionIfItExplainsTheHitsBetter(t *testing.T) {
 	longtest.SkipIfShort(t)
 	r := trafficOn(engine.FullAttention, manyDocuments).withoutLayout(t, 2)
-	r.Fleet.Layout = recording.Layout{MaxCheckpoints: 200, PoolTokens: r.Fleet.GPUTokens} // as SGLang reports sliding windows too
+	r.Fleet.Layout = recording.Layout{MaxCheckpoints: 200, PoolTokens: r.Fleet.GPUTokens} // SGLang reports sliding windows in this way too
 	if f := mustFit(t, r, Engines{}); f.attention() != engine.FullAttention || f.Match != "good" || !namesAttention(f.Notes) {
 		t.Errorf("the match of %v is %s, with the notes %q", f, f.Match, f.Notes)
 	}
@@ -114,7 +115,7 @@ func TestGuessedHybridGivesWayIfFullAttentionExplainsTheHitsBetter(t *testing.T)
 	}
 }
 
-func TestGivenSizeIsWhatAHybridLogs(t *testing.T) {
+func TestGivenCacheSizeIsTheSizeThatAHybridEngineLogs(t *testing.T) {
 	r := openTable(t, steadyRows(0, 10, 1, 500, 20))
 	for _, e := range []Engines{{Attention: new(engine.SlidingWindow)}, {Profile: engine.ProfileQwen397B.Name}} {
 		e.CacheTokens = 600_000
@@ -125,7 +126,7 @@ func TestGivenSizeIsWhatAHybridLogs(t *testing.T) {
 	}
 }
 
-func TestBatchThatFillsAHybridsCacheIsNoLimitOnRequests(t *testing.T) {
+func TestFullHybridCacheIsNotMistakenForARequestLimit(t *testing.T) {
 	for poolTokens, want := range map[int]string{1_000_000: "", 4_000_000: fitted} {
 		f := Fit{Config: sim.Config{Profile: engine.Profile8B, Layout: sim.SlidingWindow}, batch: batch{tokens: 400_000, requests: 100, isLimit: true}}
 		f.chooseMaxRequests(Engines{}, recording.Fleet{Layout: recording.Layout{PoolTokens: poolTokens}})
@@ -151,7 +152,7 @@ func TestStepsPerPromptAreThoseOfTheSimulatedEngine(t *testing.T) {
 	}
 }
 
-func TestStudyEachRowOfAHybridsPlanIsWhatTheTrueEnginesGive(t *testing.T) {
+func TestStudyHybridPlanSetupsMatchTheActualEngines(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	crowded := someChats
 	crowded.OwnTokens, crowded.Pause = 4000, 8*time.Second
@@ -211,7 +212,8 @@ func TestRecordedSizeOfATierIsUsedUnlessOneIsGiven(t *testing.T) {
 	}
 }
 
-// The file has the requests of a client's log, from two engines of kvca simulate-engine --attention linear. It names no size, layout or router.
+// The file is a client's log of requests to two engines of kvca simulate-engine --attention linear.
+// It does not contain the cache size, the layout or the routing policy.
 func TestCacheIsSizedAgainAtTheFittedSpeeds(t *testing.T) {
 	longtest.SkipIfShort(t)
 	r, err := recording.Open("testdata/linear-chats.jsonl.gz", recording.Options{})

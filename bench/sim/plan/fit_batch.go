@@ -8,25 +8,28 @@ import (
 	"kvca/bench/sim"
 )
 
-// batch is the most that one recorded engine decoded at once, if all engines had equal parts.
+// batch is the largest batch that one recorded engine decoded, assuming that the load was spread
+// evenly.
 type batch struct {
-	// tokens leaves out those that came from the cache, which the requests may have shared.
+	// tokens excludes cached tokens, which the requests may have shared.
 	tokens, requests int
-	// isLimit says that further requests waited while the batch stayed at that many requests, and
-	// fillsCache the same of its tokens.
+	// isLimit means that other requests were queued while the batch stayed at its peak number of
+	// requests. fillsCache means the same for its peak number of tokens.
 	isLimit, fillsCache bool
 }
 
 const (
-	// fullShare is how near to its peak a batch counts as full. Requests in prefill hold slots unseen.
+	// fullShare is the fraction of its peak at which a batch counts as full. Requests in prefill
+	// also hold slots, but are not visible in the batch.
 	fullShare = 0.95
-	// fullCacheShare is the same for its tokens. Preempted requests seem to run on, and raise the peak.
+	// fullCacheShare is the same fraction for tokens. Preempted requests appear to keep running,
+	// which inflates the peak.
 	fullCacheShare = 0.85
 	// queueShare is how many requests, as a share of the peak, must await their first token to count as a queue.
 	queueShare = 0.05
 )
 
-// batchOf looks at the fleet at each first token. all ascend by arrival.
+// batchOf samples the fleet's batch at the time of each first token. all must be sorted by arrival.
 func batchOf(all answers, engines int) batch {
 	arrivals := all.streamed()
 	starts := slices.SortedFunc(slices.Values(arrivals), func(a, b sim.Answer) int { return cmp.Compare(firstToken(a), firstToken(b)) })
@@ -51,7 +54,8 @@ func batchOf(all answers, engines int) batch {
 
 func firstToken(a sim.Answer) float64 { return (a.Arrived + a.TTFT).Seconds() }
 
-// ownTokens sums what running answers have computed and written up to a time, in seconds.
+// ownTokens returns the uncached prompt tokens and the output tokens of the running responses at a
+// time in seconds.
 func (all answers) ownTokens(now float64) int {
 	var tokens float64
 	for _, a := range all {
@@ -60,7 +64,8 @@ func (all answers) ownTokens(now float64) int {
 	return int(tokens)
 }
 
-// staysFull reports whether the batch had at least fullSize at most of the moments with more than queue waiting.
+// staysFull reports whether the batch had at least fullSize in most of the samples in which more
+// than queue requests waited.
 func staysFull(sizes []int, fullSize float64, waiting []int, queue float64) bool {
 	var queued, full int
 	for i := range sizes {

@@ -14,13 +14,14 @@ const (
 	// maxCacheBatches times the recorded batch is more.
 	maxCacheRequests = 256
 	maxCacheBatches  = 4
-	// tierLikeCache is how many times as large as the cache of the named profile a fitted cache
-	// must be, to hint at a CPU tier.
+	// tierLikeCache is the ratio of a fitted cache to the chosen profile's cache above which the
+	// fit suggests a CPU tier.
 	tierLikeCache = 1.5
 )
 
-// choosePolicy is for a file that does not name its router. That is taken to be round-robin, unless more was
-// cached than round-robin finds in the engines' caches, or in the largest ones if their size is open.
+// choosePolicy guesses the routing policy if the recording has none. It assumes round-robin, unless
+// the recorded hit rate is higher than round-robin can reach with the engines' caches, or with the
+// largest plausible caches if their size is unknown.
 func (f *Fit) choosePolicy(s *simulator, e Engines) {
 	f.routerIsGuessed = f.Config.Backends > 1
 	tokens := maxCacheRequests * f.longest
@@ -66,7 +67,8 @@ func (f *Fit) chooseCache(s *simulator, e Engines, fleet recording.Fleet) {
 	}
 }
 
-// fitGPUCache sets the smallest GPU cache that explains the recorded hits and batches at the engines' present speeds.
+// fitGPUCache sets the smallest GPU cache that explains the recorded hits and batches at the
+// engines' current speeds.
 func (f *Fit) fitGPUCache(s *simulator) {
 	least := float64(f.leastCache(s))
 	f.fitCache(s, max(maxCacheRequests*float64(f.longest)/least, maxCacheBatches), func(size float64) { f.Config.Profile.KVTokens = int(size * least) })
@@ -93,8 +95,9 @@ func (f *Fit) hitRateWith(s *simulator, tokens int) float64 {
 	return s.run(cfg, f.played).figures().HitRate
 }
 
-// fitCache sets the smallest size from 1 to most at which engines compute about as little as recorded. A size is a factor, and set says of
-// what: of the least GPU cache, or of the GPU cache for both tiers together.
+// fitCache sets the smallest cache size, from 1 to most, at which the engines compute about as few
+// tokens as recorded. The size is a factor that set applies, such as a multiple of the smallest GPU
+// cache.
 func (f *Fit) fitCache(s *simulator, most float64, set func(size float64)) {
 	computedAt := func(size float64) int {
 		set(size)
@@ -117,15 +120,17 @@ func bisect(low, high float64, rounds int, holds func(float64) bool) (float64, f
 	return low, high
 }
 
-// suggestTier sets LacksTier, with its note. A cache that was fitted has the recorded hits, so only its size can give a hint. For long
-// prompts, such a cache keeps the match from being good.
+// suggestTier sets LacksTier and adds its note. A fitted cache always reproduces the recorded hits,
+// so only its size can hint at a CPU tier. With long prompts, a fitted cache also downgrades a good
+// match.
 func (f *Fit) suggestTier(e Engines) {
 	if f.recorded == nil || f.Config.CPUTier > 0 || f.Config.Slots > 0 {
 		return
 	}
 	tokens := f.Config.Profile.KVTokens
 	f.LacksTier = f.Recorded.HitRate > f.Simulated.HitRate+hitTolerance && f.Sources.Cache != fitted
-	// Long prompts that a GPU holds cost far less than those in a tier, and hits alone don't say where they were.
+	// A long prompt costs far less if it is cached on the GPU than in a CPU tier, and the hits
+	// alone don't show where it was.
 	isOpen := f.Sources.Cache == fitted && f.needsCosts && f.Recorded.HitRate >= busyTierShare
 	if isOpen && f.Match == "good" {
 		f.Match = "unknown"

@@ -15,17 +15,20 @@ import (
 const (
 	// minLengthGap is by how many tokens two groups of prompts must differ, to show a cost that depends on the length.
 	minLengthGap = 16_000
-	// unqueuedShare is the quantile of first tokens that the costs are read from. In a busy fleet, few requests find an idle queue.
+	// unqueuedShare is the TTFT quantile that the costs are read from. In a busy fleet, few
+	// requests find an empty queue.
 	unqueuedShare = 0.1
-	// busyTierShare is the part of the prompt tokens from which a tier that loads them counts as busy.
+	// busyTierShare is the fraction of prompt tokens that a CPU tier must supply to count as busy.
 	busyTierShare = 0.1
-	// settledMismatch ends the rounds: each of the compared figures is then within about 4 %.
+	// settledMismatch is the mismatch below which fitting stops. Each of the compared figures is
+	// then within about 4 %.
 	settledMismatch = 0.01
 )
 
 // Bounds of the fitted costs.
 const (
-	// maxFrontEnd is seconds for each prompt token: four times what the B200 fleet showed.
+	// maxFrontEnd is the largest front-end time per prompt token, in seconds: four times what the
+	// B200 fleet showed.
 	maxFrontEnd = 30e-6
 	// maxLoadShare is the most that a loaded token may cost, as a share of a computed one.
 	maxLoadShare = 0.5
@@ -34,11 +37,12 @@ const (
 	minEvenDepth, maxEvenDepth = 2000, 1e6
 )
 
-// costRounds has the largest factor by which each round may change a speed. A busy fleet amplifies each change, so they shrink.
+// costRounds has the largest factor by which each round may change a speed. A busy fleet amplifies
+// each change, so the factors shrink.
 var costRounds = []float64{2, 2, 1.5, 1.5, 1.25, 1.25, 1.1, 1.1}
 
-// guessedRouters stand for a router that keeps prompts where they are cached, beside KVCA's: one that hardly moves them, and one that
-// often does.
+// guessedRouters are the cache-aware routers, besides KVCA, that may have produced a recording: one
+// that hardly ever moves a prompt to another engine, and one that often does.
 var guessedRouters = []string{"llm-d-affinity", "dynamo-events"}
 
 func promptTokens(a sim.Answer) float64 { return float64(a.PromptTokens) }
@@ -46,8 +50,9 @@ func cachedTokens(a sim.Answer) float64 { return float64(a.CachedTokens) }
 func loadedTokens(a sim.Answer) float64 { return float64(a.LoadedTokens) }
 func depth(a sim.Answer) float64        { return cachedTokens(a) + computed(a)/2 }
 
-// extremes returns the quarter of the answers with the lowest figure, and that with the highest. Both are nil if they would have
-// too few answers, or if their figures are less than minLengthGap apart.
+// extremes returns the quarter of the responses with the lowest figure, and the quarter with the
+// highest. Both are nil if they would have too few responses, or if their figures are less than
+// minLengthGap apart.
 func (all answers) extremes(figure func(sim.Answer) float64) (low, high answers) {
 	all = slices.SortedStableFunc(slices.Values(all), func(a, b sim.Answer) int { return cmp.Compare(figure(a), figure(b)) })
 	low, high = all[:len(all)/4], all[len(all)-len(all)/4:]
@@ -60,8 +65,8 @@ func (all answers) extremes(figure func(sim.Answer) float64) (low, high answers)
 // estimate is a time in seconds, with its standard error.
 type estimate struct{ seconds, err float64 }
 
-// gapTo returns by how much another estimate is higher. A gap that chance may explain is shrunk: queues make the first tokens of a busy
-// fleet so noisy that a fit would else wander off.
+// gapTo returns how much higher another estimate is. A gap that chance may explain is shrunk,
+// because queueing makes the TTFTs of a busy fleet so noisy that the fit would otherwise drift.
 func (e estimate) gapTo(other estimate) float64 {
 	gap := other.seconds - e.seconds
 	return gap * gap * gap / max(gap*gap+e.err*e.err+other.err*other.err, math.SmallestNonzeroFloat64)
@@ -72,16 +77,18 @@ func (e estimate) factorTo(other estimate, limit float64) float64 {
 	return correction(e.seconds+e.gapTo(other), e.seconds, limit)
 }
 
-// isSharp reports whether the estimate is above 0, and known within a quarter.
+// isSharp reports whether the estimate is positive, with a relative error below 25 %.
 func (e estimate) isSharp() bool { return e.seconds > 4*e.err }
 
-// firstTokens is what the faster first tokens of some answers show.
+// firstTokens holds the costs that can be read from the lower TTFTs of a set of responses.
 type firstTokens struct {
-	// fixed and frontEnd make up the time of a small prefill: once, and for each token of its prompt. showsFrontEnd is false, and frontEnd
-	// 0, unless those prompts had very different numbers of cached tokens.
+	// fixed and frontEnd make up the TTFT of a small prefill: a constant, and a time per prompt
+	// token. showsFrontEnd is false, and frontEnd 0, unless those prompts had very different
+	// numbers of cached tokens.
 	fixed, frontEnd estimate
 	showsFrontEnd   bool
-	// all is of the large prefills. shallow and deep are of the quarters with the least and the most depth, and zero unless those differ.
+	// all covers the large prefills. shallow and deep cover the quarters of them with the least and
+	// the most depth, and are zero unless their depths differ.
 	all, shallow, deep prefillTime
 }
 
@@ -95,7 +102,8 @@ func (f *firstTokens) estimates() []*estimate {
 	return []*estimate{&f.fixed, &f.frontEnd, &f.all.estimate, &f.shallow.estimate, &f.deep.estimate}
 }
 
-// firstTokens finds the errors by leaving out every sixth answer, in each of the six ways (a jackknife).
+// firstTokens estimates the costs, and their errors by leaving out every sixth response in each of
+// the six ways (a jackknife).
 func (all answers) firstTokens() firstTokens {
 	const folds = 6
 	all = all.streamed()
@@ -144,7 +152,8 @@ func prefillTimeAt(p *engine.Profile, depth float64) float64 {
 	return p.PerPromptToken.Seconds() + float64(p.PairPicos)/1e12*depth
 }
 
-// guessCosts is the first guess at the engines of a file that needs fitCosts. A named profile is the guess as it is.
+// guessCosts makes the first guess at the engines for a recording that needs fitCosts. A profile
+// that the user chose is used as it is.
 func (f *Fit) guessCosts(e Engines) {
 	p, want := &f.Config.Profile, f.recorded.firstTokens()
 	if f.Sources.Prefill != given {
@@ -158,11 +167,13 @@ func (f *Fit) guessCosts(e Engines) {
 		return
 	}
 	if f.Sources.Prefill == fitted {
-		// Queues may have slowed all prefills, so this guess is fast: an overloaded simulation shows nothing.
+		// Queueing may have slowed all prefills, so guess on the fast side: an overloaded
+		// simulation gives no useful figures.
 		scalePrefill(p, min(max(want.all.seconds, f.least.promptToken/2), f.least.promptToken)/maxCorrection/prefillTimeAt(p, want.all.depth))
 	}
 	if f.Sources.Decode == fitted {
-		// A dense profile would spend nearly all of its step on such contexts, which the recorded engines need not.
+		// A dense profile would spend nearly all of its step on contexts this long, which need not
+		// be true of the recorded engines.
 		const maxContextShare = 0.5
 		busy, step := f.recordedTimes.mean(), f.recorded.fasterStep()
 		requests := max(busy.fleetRequests/float64(f.Config.Backends), 1)
@@ -175,15 +186,18 @@ func (f *Fit) guessCosts(e Engines) {
 	f.keepPlausible()
 }
 
-// fitCosts corrects all costs together, and keeps the round that is most like the recording. The recording has been simulated.
+// fitCosts corrects all costs together over several rounds, and keeps the round that best matches
+// the recording. The recording must have been simulated once.
 //
-// Take an agent's turn of 130,000 tokens on eight B200, of which 3,000 are new. It spends 1 s in the front end, which reads all
-// of it. Its new tokens take 0.07 s, and 0.11 s more for their attention to the cached ones. If those come from a CPU tier,
-// loading them stalls the engine's other answers by 0.3 s.
+// Take an agent's turn of 130,000 tokens on eight B200, of which 3,000 are new. It spends 1 s in
+// the front end, which reads all of it. Its new tokens take 0.07 s, and 0.11 s more for their
+// attention to the cached ones. If the cached tokens come from a CPU tier, loading them stalls the
+// engine's other responses by 0.3 s.
 //
-// Each cost shows in a difference between two groups of answers. The fit measures that difference in the recording and in a
-// simulation, and moves the cost by the gap, for several rounds. What queues add to both measurements so cancels out. A prefill's
-// "depth" is the mean position of its tokens in their prompt.
+// Each cost appears as a difference between two groups of responses. In each round, the fit
+// measures that difference in the recording and in a simulation, and moves the cost by the gap. The
+// queueing time in both measurements thus cancels out. A prefill's "depth" is the mean position of
+// its computed tokens in the prompt.
 func (f *Fit) fitCosts(s *simulator, e Engines) {
 	f.judgeMatch()
 	if f.routerIsGuessed && f.Config.Policy == "cost" {
@@ -197,11 +211,11 @@ func (f *Fit) fitCosts(s *simulator, e Engines) {
 	for _, limit := range costRounds {
 		shown, before := f.simulated.firstTokens(), f.Config.Profile
 		f.correctSteps(limit, !e.KeepGrowth)
-		// A request also waits for its own load, which looks like the front end.
+		// A request also waits for its own load from the CPU tier, which looks like front-end time.
 		shown.frontEnd.seconds += (f.Config.Profile.PerLoadedToken - before.PerLoadedToken).Seconds() * f.Simulated.TierHitRate
 		f.correctFrontEnd(want, shown)
 		f.correctPrefill(want, shown, limit)
-		best.Sources = f.Sources // a cost that needs no correction is fitted too
+		best.Sources = f.Sources // a cost that needs no correction counts as fitted too
 		f.keepPlausible()
 		if best.costMismatch() < settledMismatch || f.Config.Profile == before {
 			break
@@ -215,7 +229,7 @@ func (f *Fit) fitCosts(s *simulator, e Engines) {
 	*f = best
 }
 
-// chooseRouter takes the router under which the simulation is most like the recording.
+// chooseRouter selects the router whose simulation best matches the recording.
 func (f *Fit) chooseRouter(s *simulator) {
 	hitGap := func(f *Fit) float64 { return math.Abs(f.Simulated.HitRate - f.Recorded.HitRate) }
 	for _, policy := range guessedRouters {
@@ -229,7 +243,8 @@ func (f *Fit) chooseRouter(s *simulator) {
 	}
 }
 
-// explainsMoreThan compares two fits whose matches have been judged. It is false if the other's mismatch is within about a fifth of its own.
+// explainsMoreThan reports whether f matches the recording clearly better than other. Both matches
+// must have been judged. A difference in mismatch of less than about a fifth does not count.
 func (f *Fit) explainsMoreThan(other *Fit) bool {
 	if f.Match != other.Match {
 		return f.Match == "good"
@@ -237,13 +252,14 @@ func (f *Fit) explainsMoreThan(other *Fit) bool {
 	return 1.2*f.costMismatch()+settledMismatch < other.costMismatch()
 }
 
-// costMismatch adds to mismatch the figures that tell the front end and the caches from queues.
+// costMismatch extends mismatch with the figures that separate front-end time and cache misses from
+// queueing.
 func (f *Fit) costMismatch() float64 {
 	hits := (f.Simulated.HitRate - f.Recorded.HitRate) / hitTolerance * meanTolerance
 	return f.mismatch() + hits*hits + apart(f.simulated.streamed().quantile(fasterShare, ttft), f.recorded.streamed().quantile(fasterShare, ttft))
 }
 
-// correctFrontEnd moves the time that a request takes before its engine's queue.
+// correctFrontEnd adjusts the time that a request spends before it enters the engine's queue.
 func (f *Fit) correctFrontEnd(want, shown firstTokens) {
 	p, streamed := &f.Config.Profile, f.recorded.streamed()
 	if want.showsFrontEnd && shown.showsFrontEnd {
@@ -251,17 +267,18 @@ func (f *Fit) correctFrontEnd(want, shown firstTokens) {
 		fastest := streamed.quantile(luckyShare, func(a sim.Answer) float64 { return ttft(a) / promptTokens(a) })
 		p.OverheadPerToken = within(p.OverheadPerToken.Seconds()+shown.frontEnd.gapTo(want.frontEnd), min(fastest, maxFrontEnd))
 	}
-	// What lies above the fastest is waiting, which more engines would end.
+	// Any time above the fastest TTFT is queueing, which more engines would remove.
 	fastest := streamed.quantile(luckyShare, func(a sim.Answer) float64 { return ttft(a) - p.OverheadPerToken.Seconds()*promptTokens(a) })
 	p.Overhead = within(p.Overhead.Seconds()+shown.fixed.gapTo(want.fixed), fastest)
 }
 
-// within returns so many seconds, but at least 0, and else at most most.
+// within converts seconds to a duration, clamped to the range from 0 to most.
 func within(seconds, most float64) time.Duration {
 	return recording.Millis(1000 * max(min(seconds, most), 0))
 }
 
-// correctPrefill moves the prefill speed unless that is given, and attention's share if prefills of different depths show it.
+// correctPrefill adjusts the prefill speed, unless the user gave it. It also adjusts the attention
+// cost if prefills of different depths show it.
 func (f *Fit) correctPrefill(want, shown firstTokens, limit float64) {
 	p := &f.Config.Profile
 	corrected := func(want, shown prefillTime) float64 {
@@ -278,7 +295,7 @@ func (f *Fit) correctPrefill(want, shown firstTokens, limit float64) {
 			p.PairPicos = int64(1e12 * plausiblePair(perToken, (corrected(want.all, shown.all)-perToken)/want.all.depth))
 		}
 	case f.Sources.Prefill == assumed:
-	case !want.all.isSharp(): // queues hide the prefills, and grow much faster than those
+	case !want.all.isSharp(): // queueing hides the prefill times, and grows much faster than they do
 		scalePrefill(p, math.Cbrt(correction(f.Recorded.TTFTMean, f.Simulated.TTFTMean, limit)))
 	case want.shallow.isSharp() && want.deep.isSharp() && shown.deep.depth > 0:
 		f.Sources.Attention = fitted
@@ -287,19 +304,21 @@ func (f *Fit) correctPrefill(want, shown firstTokens, limit float64) {
 		perToken := max(shallow-pair*want.shallow.depth, minPromptToken)
 		p.PerPromptToken = recording.Millis(1000 * perToken)
 		p.PairPicos = int64(1e12 * plausiblePair(perToken, pair))
-		scalePrefill(p, (shallow+deep)/(prefillTimeAt(p, want.shallow.depth)+prefillTimeAt(p, want.deep.depth))) // makes up for a bound
+		scalePrefill(p, (shallow+deep)/(prefillTimeAt(p, want.shallow.depth)+prefillTimeAt(p, want.deep.depth))) // compensates for clamping
 	default:
 		scalePrefill(p, shown.all.factorTo(want.all.estimate, limit))
 	}
 }
 
-// plausiblePair bounds the time of one token's attention to another by the time of its other work.
+// plausiblePair clamps the attention time per token pair to a plausible range relative to the other
+// work per token.
 func plausiblePair(perToken, pair float64) float64 {
 	return min(max(pair, perToken/maxEvenDepth), perToken/minEvenDepth)
 }
 
-// correctSteps moves the decode speed, and with fitsLoads the cost of a token from a busy tier. Loads stall most answers but not
-// all, so the faster answers show the step, and the mean answer shows the stalls.
+// correctSteps adjusts the decode speed. With fitsLoads, it also adjusts the cost of loading a
+// token from a busy CPU tier. Loads stall most responses but not all, so the faster responses show
+// the step time, and the mean shows the stalls.
 func (f *Fit) correctSteps(limit float64, fitsLoads bool) {
 	p, recorded, simulated := &f.Config.Profile, f.recorded.decoded(), f.simulated.decoded()
 	fitsLoads = fitsLoads && f.Simulated.TierHitRate >= busyTierShare && len(recorded) >= minStreamed
@@ -315,7 +334,8 @@ func (f *Fit) correctSteps(limit float64, fitsLoads bool) {
 		return
 	}
 	f.Sources.TierLoad = fitted
-	// An engine that steps for 60 % of its time has tokens that take 1/0.6 times its step. lacking is the further share that stalls.
+	// If an engine decodes for 60 % of the time and is stalled for the rest, a token takes 1/0.6
+	// times the step time. lacking is the fraction of time in stalls that the simulation lacks.
 	step := simulated.fasterStep()
 	lacking := step/simulated.mean(tpot) - slower*step/recorded.mean(tpot)
 	engineTime := float64(f.Config.Backends) * (f.simulated.quantile(1, arrival) - f.simulated.quantile(0, arrival))
@@ -324,7 +344,7 @@ func (f *Fit) correctSteps(limit float64, fitsLoads bool) {
 	p.PerLoadedToken = within(p.PerLoadedToken.Seconds()+damping*lacking*engineTime/loaded, maxLoadShare*p.PerPromptToken.Seconds())
 }
 
-// describeCosts returns a clause for each of the costs of this file that is fitted or above 0.
+// describeCosts returns a clause for each cost of fitCosts that is fitted or above 0.
 func (f *Fit) describeCosts() (text string) {
 	const longPrompt = 128 << 10
 	p := &f.Config.Profile

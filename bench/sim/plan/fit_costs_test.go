@@ -15,7 +15,8 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// growingAgents have eight turns each. Their first prompts have from 2,000 to mostTokens tokens, and each turn adds up to 6,000.
+// growingAgents returns agents with eight turns each. Their first prompts have from 2,000 to
+// mostTokens tokens, and each turn adds up to 6,000.
 func growingAgents(agents, mostTokens int, pause time.Duration) *trace.Trace {
 	random := rand.New(rand.NewPCG(1, 2))
 	traffic := new(trace.Trace)
@@ -89,7 +90,7 @@ func TestPrefillSpeedIsFittedToLongDocumentsThatNeverRepeat(t *testing.T) {
 	}
 }
 
-// onBusyTier logs agents whose prompts are three times what the GPU holds.
+// onBusyTier returns a log of agents whose prompts add up to three times the GPU cache.
 func onBusyTier(t *testing.T, perLoadedToken time.Duration) (*recording.Recording, Engines) {
 	truth := engine.ProfileGPTOSS120B
 	truth.KVTokens = 200_000
@@ -98,7 +99,7 @@ func onBusyTier(t *testing.T, perLoadedToken time.Duration) (*recording.Recordin
 	return r, Engines{Count: 1, Profile: truth.Name, CacheTokens: truth.KVTokens, CPUTier: 5, Goal: 10 * time.Second}
 }
 
-func TestCostOfALoadIsFittedToTheStallsOfABusyTier(t *testing.T) {
+func TestTierLoadCostIsFittedToTheStalls(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, cost := range []time.Duration{0, 5 * time.Microsecond} {
 		r, e := onBusyTier(t, cost)
@@ -121,7 +122,7 @@ func TestHitsThatTheCacheDoesNotExplainSuggestATier(t *testing.T) {
 	}
 }
 
-func TestCacheThatIsFittedToLongPromptsMakesNoGoodMatch(t *testing.T) {
+func TestFittedCacheWithLongPromptsIsNeverAGoodMatch(t *testing.T) {
 	for source, want := range map[string]string{fitted: "unknown", given: "good"} {
 		f := &Fit{Match: "good", Sources: Sources{Cache: source}, needsCosts: true, recorded: answers{}}
 		f.Recorded.HitRate, f.Simulated.HitRate = 0.9, 0.9
@@ -134,7 +135,7 @@ func TestCacheThatIsFittedToLongPromptsMakesNoGoodMatch(t *testing.T) {
 func TestFleetOnNearlyFullTiersIsNotEnough(t *testing.T) {
 	const agents, units = 20, 40
 	traffic := new(trace.Trace)
-	for agent := range agents { // they take turns, so a tier that lacks room for one has none of them
+	for agent := range agents { // they send in rotation, so LRU misses for all if the tier is one agent too small
 		s := trace.Session{Start: time.Duration(agent) * time.Second}
 		r := trace.Request{PromptTokens: units*trace.UnitTokens + 1, OutputTokens: 1}
 		for unit := range units {

@@ -12,9 +12,10 @@ import (
 )
 
 const (
-	// minStreamed is how many streamed answers a fit of speeds needs.
+	// minStreamed is how many streamed responses are needed to fit the speeds.
 	minStreamed = 20
-	// fasterShare is the quantile of times that speeds are read from: those requests waited least.
+	// fasterShare is the quantile of times that speeds are read from, because those requests were
+	// queued least.
 	fasterShare = 0.25
 	// minSpread is how many times as many tokens the large prefills must have as the small ones.
 	minSpread = 1.25
@@ -22,11 +23,11 @@ const (
 	maxDisagreement = 1.5
 	// noiseChance is about how often noise alone may make the large prefills seem slower than the small ones.
 	noiseChance = 1e-5
-	// leastTime stands in for a time of one token, in seconds, that noise has made 0 or negative.
+	// leastTime replaces a time per token, in seconds, that noise has made 0 or negative.
 	leastTime = 1e-7
 )
 
-// profiles are those that a fit starts from, unless the user names one.
+// profiles are the profiles that a fit can start from, unless the user chooses one.
 var profiles = []engine.Profile{engine.Profile8B, engine.Profile32B, engine.Profile70B}
 
 // hardware says what each profile stands for.
@@ -36,13 +37,15 @@ var hardware = map[string]string{
 	"qwen3-coder-480b": "Qwen3-Coder-480B on eight B200", "qwen3.5-397b": "Qwen3.5-397B-A17B on eight H200",
 }
 
-// speeds are in seconds: the fixed part of a time to the first token, and the time of one token.
+// speeds holds times in seconds: the fixed part of the TTFT, and the time per prompt token and per
+// output token.
 //
-// In a quiet fleet, the fit reads them from the first tokens of small and large prompts. In an overloaded one, it searches the
-// speeds at which the simulation has the recorded times.
+// For a quiet fleet, the fit reads them from the TTFTs of small and large prompts. For an
+// overloaded one, it searches for the speeds at which the simulation has the recorded times.
 type speeds struct{ fixed, promptToken, outputToken float64 }
 
-// bySize returns the streamed answers that computed least, and those that computed most.
+// bySize returns the half of the streamed responses with the fewest computed prompt tokens, and the
+// tenth with the most.
 func (all answers) bySize() (small, large answers) {
 	all = all.streamed()
 	slices.SortStableFunc(all, func(a, b sim.Answer) int { return cmp.Compare(computed(a), computed(b)) })
@@ -55,8 +58,8 @@ func (all answers) differInSize() bool {
 	return large.quantile(0, computed) > minSpread*small.quantile(0.5, computed)
 }
 
-// speeds compares the requests that computed least with those that computed most. Without bySlope, the prefill
-// speed is left out.
+// speeds estimates the speeds by comparing small prefills with large ones. Without bySlope, the
+// prefill speed is left out.
 func (all answers) speeds(bySlope bool) (s speeds) {
 	small, large := all.bySize()
 	s.fixed = small.quantile(fasterShare, ttft)
@@ -69,8 +72,9 @@ func (all answers) speeds(bySlope bool) (s speeds) {
 	return s
 }
 
-// showPrefillSpeed reports whether prefills differ in size, and both halves of the answers give about the same
-// speed. They don't where noise outweighs the prefill.
+// showPrefillSpeed reports whether the responses reveal the prefill speed: prefills must differ in
+// size, and the even and the odd responses must give about the same speed. They don't if noise
+// outweighs the prefill time.
 func (all answers) showPrefillSpeed() bool {
 	all = all.streamed()
 	if len(all) < minStreamed || !all.differInSize() {
@@ -84,8 +88,10 @@ func (all answers) showPrefillSpeed() bool {
 	return all.largePrefillsExceedNoise() && min(one, other) > leastTime && max(one, other) < maxDisagreement*min(one, other)
 }
 
-// largePrefillsExceedNoise reports whether the prefills that the speed is read from took longer than the small ones. Many need only
-// exceed the median of those. Two may both be late by chance, so they must exceed nearly all.
+// largePrefillsExceedNoise reports whether the large prefills that the speed is read from took
+// significantly longer than the small ones. If there are many, they need only exceed the median of
+// the small ones. If there are only two, both may be late by chance, so they must exceed nearly
+// all.
 func (all answers) largePrefillsExceedNoise() bool {
 	small, large := all.bySize()
 	large = large[len(large)/2:]
@@ -95,8 +101,9 @@ func (all answers) largePrefillsExceedNoise() bool {
 	return ofSmall <= 0.5 && math.Pow(ofSmall, float64(len(large.where(isAsLate)))) < noiseChance
 }
 
-// largePrefillsQueued reports whether nearly all of the prefills that the speed is read from came in a crowd: other
-// prompts had more tokens for each engine. Their times then show the queue, which is alike for both halves.
+// largePrefillsQueued reports whether nearly all of the large prefills that the speed is read from
+// overlapped with other prefills that had more tokens per engine. Their times then measure the
+// queue, and comparing even and odd responses would not detect that.
 func (all answers) largePrefillsQueued(engines int) bool {
 	all = all.streamed()
 	_, large := all.bySize()
@@ -147,19 +154,21 @@ func scaleLoad(p *engine.Profile, factor float64) {
 }
 
 const (
-	// luckyShare is the quantile of times that counts as the fastest. A few may be measured wrongly.
+	// luckyShare is the quantile of times that counts as the minimum, since a few times may be
+	// measured wrongly.
 	luckyShare = 0.01
-	// fleetWindow is how many consecutive requests show what a fleet computes in a second.
+	// fleetWindow is the number of consecutive requests over which the fleet's prefill throughput
+	// is measured.
 	fleetWindow = 100
 )
 
-// leastSpeeds returns the longest time that a token can take on the engines that gave these answers, 0 if they
-// don't show one. Waiting makes answers slower, never faster.
+// leastSpeeds returns upper bounds for the recorded engines' times per token, or 0 where the lines
+// show none. They are upper bounds because queueing only makes responses slower.
 func leastSpeeds(lines []*recording.Line, engines int) (s speeds) {
 	all := answers(answersOf(lines))
 	share := luckyShare
 	if slices.ContainsFunc(lines, func(l *recording.Line) bool { return l.Estimated }) {
-		share = fasterShare // the fastest ones are those that had more cached than the estimate says
+		share = fasterShare // the fastest requests had more tokens cached than estimated
 	}
 	all = all.where(func(a sim.Answer) bool { return a.Duration > 0 })
 	if len(all) < minStreamed {
@@ -173,10 +182,11 @@ func leastSpeeds(lines []*recording.Line, engines int) (s speeds) {
 	return s
 }
 
-// firstOutput is the time after which the client saw that the prompt was computed.
+// firstOutput returns the time until the client saw any output: the TTFT, or the duration of a
+// non-streaming response.
 func firstOutput(a sim.Answer) float64 { return cmp.Or(a.TTFT, a.Duration).Seconds() }
 
-// fleetPromptToken returns the time for each prompt token while all engines together computed most.
+// fleetPromptToken returns the whole fleet's time per computed prompt token at its peak throughput.
 func (all answers) fleetPromptToken() (least float64) {
 	for window := range slices.Chunk(all, fleetWindow) {
 		var tokens, done float64
@@ -190,7 +200,8 @@ func (all answers) fleetPromptToken() (least float64) {
 	return least
 }
 
-// heedLeastSpeeds makes the profile as fast as the recording proves, but for the speeds that the user gave.
+// heedLeastSpeeds makes the profile at least as fast as the recording proves, except for the speeds
+// that the user gave.
 func (f *Fit) heedLeastSpeeds() {
 	p := &f.Config.Profile
 	if factor := f.least.promptToken / p.PerPromptToken.Seconds(); factor > 0 && factor < 1 && f.Sources.Prefill != given {
@@ -201,8 +212,9 @@ func (f *Fit) heedLeastSpeeds() {
 	}
 }
 
-// onSimulatedEngines returns how long the recorded fleet takes in the simulation, where it really took t. So the fit's own error does not
-// count against the fleets that are compared with it. A timing has the time to finish all work, and the mean time of a later turn.
+// onSimulatedEngines scales a recorded timing by the ratio of the simulated to the recorded fleet's
+// timing. This keeps the fit's own error from counting against the fleets that are compared with
+// the recorded one.
 func (f *Fit) onSimulatedEngines(t timing) timing {
 	simulated, recorded := f.simulated.timing(), f.recorded.timing()
 	if recorded.finish > 0 {
@@ -215,23 +227,26 @@ func (f *Fit) onSimulatedEngines(t timing) timing {
 }
 
 const (
-	// waitFactor is how many times as long as its prefill can take a first token must, to count as one that waited.
+	// waitFactor is the ratio of a TTFT to its longest possible prefill time above which the
+	// request counts as queued.
 	waitFactor = 2
 	// unstalledShare is the quantile of the times per output token that shows a step without prefills.
 	unstalledShare = 0.1
-	// stepTolerance is by what share that time may differ from the recorded one.
+	// stepTolerance is the relative amount by which that time may differ from the recorded one.
 	stepTolerance = 0.02
 	// maxSteps bounds a search in one direction.
 	maxSteps = 10
-	// maxFitTokens ends the searches once a fit has played so many prompt tokens for each engine, in a fleet of minEngines or more.
+	// maxFitTokens ends the searches once a fit has simulated this many prompt tokens per engine. A
+	// fleet counts as at least minEngines.
 	maxFitTokens = 1e9
 )
 
 // searchSteps are the factors of the searches, coarse to fine.
 var searchSteps = []float64{1.5, 1.25, 1.12}
 
-// looksOverloaded reports whether most first tokens came far later than their prompts explain. Where all have
-// waited, none shows that. The match is then poor, and the prefill speed is unknown or leaves the engines no time.
+// looksOverloaded reports whether most first tokens came far later than their prompts explain. That
+// test fails if all requests were queued. So a poor match also counts as overload, if the prefill
+// speed is assumed or implies that prefill takes over half of the engines' time.
 func (f *Fit) looksOverloaded() bool {
 	streamed := f.recorded.streamed()
 	fastest := min(streamed.quantile(luckyShare, ttft), maxOverhead)
@@ -243,8 +258,9 @@ func (f *Fit) looksOverloaded() bool {
 	return late > waitFactor || f.Match == "poor" && (f.Sources.Prefill == assumed || prefillShare > 0.5)
 }
 
-// fitOverloaded fits the speeds of a fleet whose requests waited, which hides how long their prompts took, and how
-// fast a lone request is. It changes each for as long as the simulation grows more like the recording.
+// fitOverloaded fits the speeds of a fleet whose requests were queued, which hides both the prefill
+// times and the speed of a single request. It changes each cost for as long as the simulation gets
+// closer to the recording.
 func (f *Fit) fitOverloaded(s *simulator) {
 	first := *f
 	f.Sources.Prefill = fitted
@@ -256,7 +272,8 @@ func (f *Fit) fitOverloaded(s *simulator) {
 	for _, step := range searchSteps {
 		f.descend(s, step, scalePrefill)
 	}
-	// A large step in the batch's cost would else make up for a prefill speed that is still coarse.
+	// The prefill speed was searched first, or a large change of the batch's cost would compensate
+	// for its error.
 	for _, step := range searchSteps {
 		f.descend(s, step*step, scaleLoad)
 		f.descend(s, math.Sqrt(step), scalePrefill)
@@ -293,7 +310,8 @@ func (f *Fit) descend(s *simulator, step float64, scale func(*engine.Profile, fl
 	}
 }
 
-// try changes the profile, gives its steps the recorded time unless that is given, and simulates it.
+// try changes the profile and simulates it. Unless the decode speed is given, it then rescales the
+// step time to match the recording.
 func (f *Fit) try(s *simulator, change func(*engine.Profile)) {
 	step := answers.fasterStep
 	change(&f.Config.Profile)
@@ -306,8 +324,9 @@ func (f *Fit) try(s *simulator, change func(*engine.Profile)) {
 	}
 }
 
-// mismatch is 0 if the simulation has the recorded times. Prefills stall the answers that run beside them, so the
-// spread of the times per output token shows their share of the engines' time.
+// mismatch returns the distance between the simulated and the recorded times, 0 if they are equal.
+// Prefills stall concurrent responses, so the spread of the times per output token shows the
+// fraction of time spent on prefill.
 func (f *Fit) mismatch() (sum float64) {
 	sum += apart(f.simulated.mean(duration), f.recorded.mean(duration))
 	sum += apart(f.simulated.streamed().mean(ttft), f.recorded.streamed().mean(ttft))
@@ -321,16 +340,18 @@ func (f *Fit) mismatch() (sum float64) {
 // apart is the squared logarithm of the ratio of two times.
 func apart(a, b float64) float64 { return math.Pow(math.Log(max(a, leastTime)/max(b, leastTime)), 2) }
 
-// steadiness is how far a quantile of the times per output token would repeat in another run: 1 if as well as a mean, and
-// near 0 if not at all. In overload only the last few answers run without prefills, and a few more or less double a low quantile.
+// steadiness returns how reproducible a quantile of the times per output token is: 1 if it is as
+// stable as a mean, and near 0 if it is not stable at all. In overload only the last few responses
+// run without prefills, and a few more or fewer of them can double a low quantile.
 func (all answers) steadiness(q float64) float64 {
 	chance := 1 / math.Sqrt(float64(len(all)+1))
 	spread := apart(all.quantile(min(q+chance, 1), tpot), all.quantile(max(q-chance, 0), tpot))
 	return 1 / (1 + spread/(meanTolerance*meanTolerance))
 }
 
-// fasterStep is the time per output token of the answers that were slowed least. It is not the time
-// of the very fastest, which may only have had their first token delivered late.
+// fasterStep returns the time per output token of the responses that were slowed least. It is a low
+// quantile and not the minimum, because the very fastest responses may only have had their first
+// token delivered late.
 func (all answers) fasterStep() float64 {
 	return max(all.decoded().quantile(unstalledShare, tpot), leastTime)
 }

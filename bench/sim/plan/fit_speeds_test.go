@@ -11,7 +11,8 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// jittery returns answers whose first tokens take so many ms for a prompt token, and a random delay with a mean of 50 ms.
+// jittery returns responses whose TTFT is promptToken ms per prompt token, plus a random delay with
+// a mean of 50 ms.
 func jittery(random *rand.Rand, count int, promptToken float64) (all answers) {
 	for range count {
 		tokens := 100 + random.IntN(1000)
@@ -21,7 +22,7 @@ func jittery(random *rand.Rand, count int, promptToken float64) (all answers) {
 	return all
 }
 
-func TestJitterInAShortFileIsNoPrefillSpeed(t *testing.T) {
+func TestJitterInAShortFileIsNotMistakenForPrefillTime(t *testing.T) {
 	const (
 		files       = 400
 		quick, slow = 0.025, 0.5
@@ -60,7 +61,8 @@ func TestAFleetThatFellBehindMissesTheThroughput(t *testing.T) {
 	}
 }
 
-// slotted records one engine with so many slots. Two requests come a second, share nothing, and take 10 s.
+// slotted returns a recording of one engine with the given number of slots. Two requests arrive per
+// second, share no prefix, and take 10 s each.
 func slotted(slots int) *recording.Recording {
 	r := &recording.Recording{Fleet: recording.Fleet{Engines: 1}, HasCachedTokens: true}
 	freeAt := make([]float64, slots)
@@ -77,7 +79,7 @@ func slotted(slots int) *recording.Recording {
 	return r
 }
 
-func TestFitHoldsWhatRanAtOnce(t *testing.T) {
+func TestFittedEngineHasRoomForTheRecordedBatch(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, c := range []struct{ slots, given, wantRequests, leastTokens int }{{100, 0, 256, 25_000}, {12, 0, 12, 15_000}, {100, 64, 64, 25_000}} {
 		f := mustFit(t, slotted(c.slots), Engines{MaxRequests: c.given, Goal: 2 * time.Second})
@@ -87,7 +89,7 @@ func TestFitHoldsWhatRanAtOnce(t *testing.T) {
 	}
 }
 
-func TestDifferenceThatIsTinyAgainstTheGoalIsNoMiss(t *testing.T) {
+func TestErrorThatIsTinyComparedWithTheGoalIsTolerated(t *testing.T) {
 	f := Fit{Recorded: Figures{TTFTMean: 0.03, TTFTP90: 0.05}, Simulated: Figures{TTFTMean: 0.05, TTFTP90: 0.08}}
 	for goal, want := range map[time.Duration]int{2 * time.Second: 0, 100 * time.Millisecond: 2} {
 		f.goal = goal

@@ -25,7 +25,8 @@ func mustFit(t *testing.T, r *recording.Recording, e Engines) *Fit {
 	return f
 }
 
-// thrashing records 24 agents on two engines whose caches hold a third of them. The seed draws the answers' lengths.
+// thrashing records 24 agents on two engines whose caches hold a third of them. The seed draws the
+// responses' lengths.
 func thrashing(t *testing.T, profile engine.Profile, seed uint64) *recording.Recording {
 	const agents, turns = 24, 12
 	random := rand.New(rand.NewPCG(seed, 2))
@@ -41,7 +42,7 @@ func thrashing(t *testing.T, profile engine.Profile, seed uint64) *recording.Rec
 		r.Lines = append(r.Lines, l)
 	}
 	w, line := workloadOf(r.Lines, 1), 0
-	for turn := range turns { // answers are told apart by their prompts' lengths
+	for turn := range turns { // responses are identified by their prompts' lengths
 		for agent := range agents {
 			q := &w.Sessions[agent].Requests[turn]
 			q.PromptTokens += agent
@@ -63,8 +64,9 @@ func thrashing(t *testing.T, profile engine.Profile, seed uint64) *recording.Rec
 
 func TestStudyThePrefillOfAThrashingFleetIsFitted(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
-	// No engine has the speed from which the fit starts. Prefills that are short against a step hardly stall the
-	// answers beside them. Around 0.1, small changes of the traffic decide whether the stalls show.
+	// No case has the prefill speed that the fit starts from. Prefills that are short compared with
+	// a step hardly stall concurrent responses. Around a factor of 0.1, small changes in the
+	// traffic decide whether the stalls show.
 	for _, c := range []struct {
 		prefill       float64
 		source, match string
@@ -74,7 +76,7 @@ func TestStudyThePrefillOfAThrashingFleetIsFitted(t *testing.T) {
 		scalePrefill(&truth, c.prefill)
 		scaleDecode(&truth, 8)
 		r := thrashing(t, truth, 1)
-		r.Lines = r.Lines[50:240] // all of these have waited
+		r.Lines = r.Lines[50:240] // all of these requests were queued
 		f := mustFit(t, r, Engines{})
 		off := f.Config.Profile.PerPromptToken.Seconds() / truth.PerPromptToken.Seconds()
 		if c.source == fitted && (off < 0.8 || off > 1.33) || f.Sources.Prefill != c.source || f.Match != c.match {
@@ -83,8 +85,9 @@ func TestStudyThePrefillOfAThrashingFleetIsFitted(t *testing.T) {
 	}
 }
 
-// The file is a recording of make versus RUN=vllm, whose engines compute 8,684 tokens a second. Only its batches slow the answers.
-func TestEnginesThatHardlyPrefillShowNoSpeedByStalls(t *testing.T) {
+// The file is a recording of make versus RUN=vllm, whose engines compute 8,684 tokens a second. Its
+// responses are slowed only by large batches, not by prefills.
+func TestPrefillSpeedIsUnknownIfPrefillsRarelyStallDecoding(t *testing.T) {
 	r, err := recording.Open("testdata/rollouts.jsonl.gz", recording.Options{})
 	if err != nil {
 		t.Fatal(err)
@@ -94,7 +97,7 @@ func TestEnginesThatHardlyPrefillShowNoSpeedByStalls(t *testing.T) {
 	}
 }
 
-func TestStudyAGivenDecodeSpeedLeavesTheRestOfAThrashingFleetToBeFitted(t *testing.T) {
+func TestStudyGivenDecodeSpeedStillFitsTheOtherCostsOfAThrashingFleet(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	truth := engine.Profile70B
 	truth.KVTokens = 60_000
@@ -104,7 +107,7 @@ func TestStudyAGivenDecodeSpeedLeavesTheRestOfAThrashingFleetToBeFitted(t *testi
 	var misses []string
 	for seed := range uint64(4) {
 		r := thrashing(t, truth, seed+1)
-		r.Lines = r.Lines[50:240] // all of these have waited
+		r.Lines = r.Lines[50:240] // all of these requests were queued
 		f := mustFit(t, r, Engines{DecodeSpeed: 1 / truth.DecodeStep.Seconds()})
 		step := f.Config.Profile.DecodeStep.Seconds() / truth.DecodeStep.Seconds()
 		prefill := f.Config.Profile.PerPromptToken.Seconds() / truth.PerPromptToken.Seconds()
@@ -121,7 +124,8 @@ func TestStudyAGivenDecodeSpeedLeavesTheRestOfAThrashingFleetToBeFitted(t *testi
 	}
 }
 
-// The file is a recording of make versus RUN=vllm. A tenth of its answers ran after the last prefills.
+// The file is a recording of make versus RUN=vllm. A tenth of its responses ran after the last
+// prefills.
 func TestTheEndOfAnOverloadDoesNotDecideTheFit(t *testing.T) {
 	longtest.SkipIfShort(t)
 	r, err := recording.Open("testdata/too-many-agents.jsonl.gz", recording.Options{})
@@ -134,7 +138,7 @@ func TestTheEndOfAnOverloadDoesNotDecideTheFit(t *testing.T) {
 	}
 }
 
-func TestAGivenDecodeSpeedLeavesTheCostOfABatchToBeFitted(t *testing.T) {
+func TestGivenDecodeSpeedStillFitsTheBatchCost(t *testing.T) {
 	truth := engine.Profile70B
 	scaleLoad(&truth, 20)
 	r, _ := recordOn(t, truth)
@@ -145,7 +149,7 @@ func TestAGivenDecodeSpeedLeavesTheCostOfABatchToBeFitted(t *testing.T) {
 	}
 }
 
-func TestPrefillsOfOneBurstShowNoSpeed(t *testing.T) {
+func TestPrefillSpeedIsUnknownIfAllLargePromptsCameInOneBurst(t *testing.T) {
 	const large = 40
 	for gap, want := range map[int64]string{0: unknown, 500: fitted} {
 		r := &recording.Recording{Fleet: recording.Fleet{Engines: 4, Policy: "cost", GPUTokens: 200_000}, HasCachedTokens: true}
@@ -171,7 +175,7 @@ func TestPrefillsOfOneBurstShowNoSpeed(t *testing.T) {
 func TestEnginesAreAtLeastAsFastAsARecordingProves(t *testing.T) {
 	r, _ := recordOn(t, engine.Profile8B)
 	for _, l := range r.Lines {
-		l.TTFT = 0 // unstreamed, so no speed can be fitted
+		l.TTFT = 0 // non-streaming, so no speed can be fitted
 	}
 	f := mustFit(t, r, Engines{})
 	if p := f.Config.Profile; p.PerPromptToken > 60*time.Microsecond || p.PerPromptToken < engine.Profile8B.PerPromptToken || p.DecodeStep > 10*time.Millisecond ||
@@ -184,7 +188,7 @@ func TestEnginesAreAtLeastAsFastAsARecordingProves(t *testing.T) {
 	}
 }
 
-func TestAFleetsOutputBoundsItsSpeedWhereAllRequestsWaited(t *testing.T) {
+func TestFleetThroughputBoundsThePrefillSpeedIfAllRequestsWereQueued(t *testing.T) {
 	var lines []*recording.Line
 	for i := range 200 { // two engines compute 10,000 tokens in each 100 ms
 		lines = append(lines, &recording.Line{Timestamp: int64(100 * i), Input: 10_000, Output: 2, TTFT: 2000, Duration: 2100})
@@ -194,7 +198,7 @@ func TestAFleetsOutputBoundsItsSpeedWhereAllRequestsWaited(t *testing.T) {
 	}
 }
 
-func TestALogThatNamesNoRouterKeepsTheProfilesCache(t *testing.T) {
+func TestLogWithoutARoutingPolicyKeepsTheProfilesCacheSize(t *testing.T) {
 	longtest.SkipIfShort(t)
 	r, _ := recordOn(t, engine.Profile8B)
 	r.Fleet = recording.Fleet{}

@@ -11,7 +11,7 @@ import (
 	"kvca/bench/sim/recording"
 )
 
-// load is what one engine decodes at a time, on average.
+// load is one engine's mean decode batch.
 type load struct {
 	requests float64 // at least 1
 	// contextTokens is the sum of the requests' contexts.
@@ -20,7 +20,8 @@ type load struct {
 	promptSteps float64
 }
 
-// The members of a growth. All but expertsHalf are engine.Profile's costs, as multiples of a lone request's step.
+// These are the indexes of a growth's parameters. All but expertsHalf are costs of engine.Profile,
+// as multiples of the step time of a single request.
 const (
 	// perRequest is what each running request adds to a step, and perContextToken what each token of their contexts adds. allExperts is the
 	// cost of reading all experts, 0 for a dense model. expertsHalf is the number of further requests with which a step reads half of them.
@@ -31,13 +32,16 @@ const (
 	growthMembers
 )
 
-// growth is the shape of an engine's step: how it gets longer with the load, whatever the engine's speed.
+// growth describes how an engine's step time increases with its load, independently of the engine's
+// absolute speed.
 type growth [growthMembers]float64
 
 var (
-	// usualExperts lies between the profiles of mixtures of experts.
+	// usualExperts is the typical growth of a mixture-of-experts model. It lies between the
+	// built-in profiles of such models.
 	usualExperts = growth{perRequest: 0.0025, perContextToken: 3e-6, allExperts: 3, expertsHalf: 24}
-	// growthSpread is how much engines of one kind differ: the standard deviation of each member's logarithm.
+	// growthSpread is how much engines of one kind differ: the standard deviation of each
+	// parameter's logarithm.
 	growthSpread = growth{perRequest: 0.5, perContextToken: 0.7, allExperts: 0.3, expertsHalf: 0.7}
 )
 
@@ -46,7 +50,7 @@ func growthOf(p *engine.Profile) growth {
 	return growth{float64(p.PerSeq) / step, float64(p.PerKVToken) / step, float64(p.Experts) / step, float64(p.ExpertsHalf)}
 }
 
-// applyTo gives a profile this growth, and keeps its speed for a lone request.
+// applyTo gives a profile this growth, and keeps its speed for a single request.
 func (g *growth) applyTo(p *engine.Profile) {
 	cost := func(member int) time.Duration { return time.Duration(math.Round(g[member] * float64(p.DecodeStep))) }
 	p.PerSeq = max(cost(perRequest), 1)
@@ -73,14 +77,16 @@ func (g *growth) unreadExperts(l load) float64 {
 	return g[allExperts] * g[expertsHalf] / (l.requests - 1 + g[expertsHalf])
 }
 
-// penalty is the measure of all that speaks against a growth, for a figure that is so many standard deviations off. It is about
-// their square up to 3, and rises slowly beyond, so that one odd figure can't outweigh all others.
+// penalty returns the loss for a figure that is off by the given number of standard deviations. It
+// is about their square up to 3, and rises slowly beyond, so that one outlier can't outweigh all
+// other figures.
 func penalty(deviations float64) float64 {
 	const knee = 16
 	return knee * math.Log1p(deviations*deviations/knee)
 }
 
-// oddness is the penalty for differing from the usual growth of its kind.
+// oddness returns the penalty for differing from the typical growth of its kind of model. It acts
+// as a prior.
 func (g *growth) oddness(usual growth) (sum float64) {
 	for member, value := range g {
 		if value > 0 && usual[member] > 0 {
@@ -96,15 +102,16 @@ type candidate struct {
 	penalty float64
 }
 
-// searchGrowth returns the growths that a random walk of so many steps has tried, the start first. The walk prefers low
-// penalties by the Metropolis rule, so it finds the best growth, and also those that are nearly as good. Its seed is fixed.
+// searchGrowth runs a random walk of the given number of steps, and returns all growths that it
+// tried, the start first. The walk prefers low penalties by the Metropolis rule, so it finds the
+// best growth, and also those that are nearly as good. Its seed is fixed.
 func searchGrowth(start growth, steps int, penaltyOf func(growth) float64) []candidate {
 	chance := rand.New(rand.NewPCG(1, 1))
 	current := candidate{start, penaltyOf(start)}
 	tried := []candidate{current}
 	for range steps {
 		next := current
-		stride := 3 * math.Pow(0.03, chance.Float64()) // in spreads, from 0.09 to 3
+		stride := 3 * math.Pow(0.03, chance.Float64()) // in units of growthSpread, from 0.09 to 3
 		for member := range next.growth {
 			next.growth[member] *= math.Exp(stride * growthSpread[member] * chance.NormFloat64())
 		}
@@ -120,50 +127,56 @@ func searchGrowth(start growth, steps int, penaltyOf func(growth) float64) []can
 const (
 	// growthRounds bounds the simulations that a fit of the growth makes.
 	growthRounds = 4
-	// fileSearchSteps is the length of a search against a file. A shorter one misses some of the growths that explain the file, and
-	// so gives too narrow a range.
+	// fileSearchSteps is the length of a search against a recording. A shorter search misses some
+	// of the growths that explain the recording, and so gives too narrow a range.
 	fileSearchSteps = 600
-	// givenSearchSteps is the length of a search against given speeds alone, whose steps cost far less.
+	// givenSearchSteps is the length of a search against the user's speeds alone, whose steps cost
+	// far less.
 	givenSearchSteps = 10_000
-	// settledPenalty is the least gain for which the fit changes its growth.
+	// settledPenalty is the smallest improvement for which the fit changes its growth.
 	settledPenalty = 1
-	// plausiblePenalty is how much worse than the best a growth may be, and still explain the file.
+	// plausiblePenalty is how much worse than the best a growth may be, and still explain the
+	// recording.
 	plausiblePenalty = 3
-	// modelError is the share of each figure of a pattern by which real engines may differ from simulated ones of their growth.
+	// modelError is the relative amount by which each figure of a pattern may differ between real
+	// engines and simulated ones with the same growth.
 	modelError = 0.04
-	// unknownRouterError is the same for the spreads of a file that does not name its router, which may balance better or worse.
+	// unknownRouterError replaces modelError for the spreads if the routing policy is unknown,
+	// since the real router may balance better or worse.
 	unknownRouterError = 0.3
-	// leastError is modelError as an absolute amount.
+	// leastError is the absolute error that is added to modelError.
 	leastError = 0.002
 )
 
-// comparison holds the times per token of a file against the times of one simulation. It predicts
-// what other growths would make of that simulation: each answer keeps its engine's load, and its
-// time changes as the step at that load does.
+// comparison compares the recorded times per token with those of one simulation. It predicts the
+// simulation's result for other growths without running it again: each response keeps its engine's
+// load, and its time scales with the step time at that load.
 type comparison struct {
 	profile engine.Profile // that was simulated
 	// stepsPerPrompt is how many steps a first token takes.
 	stepsPerPrompt float64
-	// speedIsGiven says that the lone step must stay. Otherwise each growth gets the one that gives the recorded level.
+	// speedIsGiven means that the step time of a single request is fixed. Otherwise each growth is
+	// scaled to give the recorded mean time per token.
 	speedIsGiven bool
-	// showsGrowth is false for a file of which only the level can be compared.
+	// showsGrowth is false if only the mean time per token (the level) can be compared.
 	showsGrowth  bool
 	want, errors pattern
 	// simulated has each time divided by its growth's stepAt.
 	simulated tokenTimes
 	scratch   tokenTimes
-	// byLoad is nil unless the file shows each engine's own load.
+	// byLoad is nil unless the recording shows each engine's own load.
 	byLoad *timesByLoad
 }
 
-// compareTokenTimes returns nil if too few answers show a time per token.
+// compareTokenTimes returns nil if too few responses show a time per token.
 func (f *Fit) compareTokenTimes() *comparison {
 	recorded, simulated := f.recordedTimes, tokenTimesOf(f.wholeRun, f.stepsPerPrompt())
 	if min(len(recorded), len(simulated)) < minStreamed {
 		return nil
 	}
-	// The ends of a file mislead if the engines also served requests that it lacks. Unless both ends show idle engines and the caches began
-	// empty, only the middle is compared. With too few answers there, only the level counts.
+	// The start and end of a recording are misleading if the engines also served requests that it
+	// lacks. Unless both ends show idle engines and the caches began empty, only the middle is
+	// compared. If the middle has too few responses, only the level is compared.
 	showsGrowth := len(recorded) >= minTokenTimes && !f.played.startsWarm() && recorded.hasIdleEnds()
 	if a, b := recorded.middle(), simulated.middle(); !showsGrowth && min(len(a), len(b)) >= minTokenTimes {
 		recorded, simulated = a, b
@@ -188,18 +201,20 @@ func (f *Fit) compareTokenTimes() *comparison {
 	for i := range simulated {
 		t := &simulated[i]
 		t.seconds /= g.stepAt(t.load)
-		t.load.add(t.load, (busier-1)*(t.load.requests-1)/t.load.requests) // the answer itself stays one
+		t.load.add(t.load, (busier-1)*(t.load.requests-1)/t.load.requests) // scale only the other requests, not the response itself
 	}
 	return c
 }
 
-// loadFactor returns how many times as many answers would run at once in a simulation, if its tokens took the recorded time.
+// loadFactor returns the factor by which the simulation's concurrency would change if its tokens
+// took the recorded time.
 func loadFactor(recorded, simulated tokenTime) float64 {
 	slower := recorded.seconds / simulated.seconds
 	return min(max(recorded.fleetRequests/simulated.fleetRequests, min(slower, 1)), max(slower, 1))
 }
 
-// predict returns the times of engines with that growth and the simulated lone step. They are valid until the next call.
+// predict returns the times per token of engines with growth g and the simulated step time for a
+// single request. The result is valid until the next call.
 func (c *comparison) predict(g growth) tokenTimes {
 	for i := range c.simulated {
 		c.scratch[i].seconds = c.simulated[i].seconds * g.stepAt(c.simulated[i].load)
@@ -207,7 +222,7 @@ func (c *comparison) predict(g growth) tokenTimes {
 	return c.scratch
 }
 
-// penaltyOf returns what the file says against a growth.
+// penaltyOf returns the penalty for how far a growth misses the recording.
 func (c *comparison) penaltyOf(g growth) (sum float64) {
 	got := c.predict(g).pattern()
 	if c.speedIsGiven {
@@ -230,20 +245,21 @@ func (c *comparison) speedFactor(g growth) float64 {
 	return math.Exp(c.want[level]) / c.predict(g).mean().seconds
 }
 
-// profileWith returns the engine of that growth which has the recorded times per token, and the simulated times to the first.
+// profileWith returns the profile with growth g that has the recorded times per token and the
+// simulated TTFTs.
 func (c *comparison) profileWith(g growth) engine.Profile {
 	p := c.profile
 	scaleDecode(&p, c.speedFactor(g))
 	g.applyTo(&p)
-	scaleDecode(&p, c.speedFactor(growthOf(&p))*c.profile.DecodeStep.Seconds()/p.DecodeStep.Seconds()) // makes up for rounded costs
+	scaleDecode(&p, c.speedFactor(growthOf(&p))*c.profile.DecodeStep.Seconds()/p.DecodeStep.Seconds()) // compensates for the rounding of costs
 	usual, before := c.simulated.mean().load, growthOf(&c.profile)
 	added := g.unreadExperts(usual)*p.DecodeStep.Seconds() - before.unreadExperts(usual)*c.profile.DecodeStep.Seconds()
 	p.Overhead = max(p.Overhead-recording.Millis(1000*c.stepsPerPrompt*added), 0)
 	return p
 }
 
-// searchGrowths returns growths of each kind that the engines may be of, the best first, and the penalty of their present one.
-// c is nil if only the given speeds count.
+// searchGrowths returns candidate growths for each possible kind of model, the best first, and the
+// penalty of the current growth. c is nil if only the user's speeds count.
 func (f *Fit) searchGrowths(c *comparison) (found []candidate, present float64) {
 	p := &f.Config.Profile
 	for _, usual := range f.kinds {
@@ -264,7 +280,8 @@ func (f *Fit) searchGrowths(c *comparison) (found []candidate, present float64) 
 	return found, present
 }
 
-// chooseGrowth sets the kinds of growth that a fit may choose from, and the one that has the given speeds.
+// chooseGrowth sets the kinds of growth that the fit may choose from. If the user gave batch
+// speeds, it also applies the growth that matches them.
 func (f *Fit) chooseGrowth(e Engines) {
 	f.Sources.Growth = assumed
 	f.kinds = []growth{growthOf(&f.start)}
@@ -294,7 +311,8 @@ func (f *Fit) fitGrowth(s *simulator) {
 			f.speedGap = c.byLoad.speedGap(found[0].growth)
 		}
 		f.judgeMatch()
-		// The speeds of an overloaded fleet rest on its queues, so a growth must explain those too.
+		// The speeds of an overloaded fleet were fitted to its queues, so a growth must explain the
+		// queues too.
 		spoilsMatch := f.needsCosts && f.Match == "poor" && best.Match != "poor"
 		if present < least && !spoilsMatch && (!f.overloaded || !f.isWorseThan(&best)) {
 			best, least = *f, present
@@ -313,9 +331,11 @@ func (f *Fit) fitGrowth(s *simulator) {
 	*f = best
 }
 
-// keepAlternatives notes the engines that explain the file about as well as the best of those found.
+// keepAlternatives saves the profiles that explain the recording about as well as the best
+// candidate.
 func (f *Fit) keepAlternatives(c *comparison, found []candidate) {
-	// Where even the best explains little, the errors are larger than they were taken to be.
+	// If even the best candidate fits badly, the errors are larger than assumed, so widen the
+	// bound.
 	bound := found[0].penalty + plausiblePenalty*max(found[0].penalty/patternFigures, 1)
 	f.alternatives = []engine.Profile{c.profile}
 	for _, other := range found {

@@ -13,7 +13,8 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// questionsOn has ten short questions a second. Its files are cut out of that traffic, and its targets take six engines.
+// questionsOn returns a draw with ten short questions per second. Its recordings are cut from the
+// middle of that traffic, and its targets need six engines.
 func questionsOn(t *testing.T, truth engine.Profile) *draw {
 	a := trace.Application{Share: 1, Arrivals: trace.Steady, Siblings: 1, Turns: 1, Prefixes: 1, PrefixTokens: 256, OwnTokens: 500, AnswerTokens: 250}
 	d := &draw{truth: truth, application: a, from: 15 * time.Second, to: 85 * time.Second, needed: 6}
@@ -22,7 +23,8 @@ func questionsOn(t *testing.T, truth engine.Profile) *draw {
 	return d
 }
 
-// checkSteps compares two profiles with so many requests of 1,000 tokens.
+// checkSteps compares the step times of two profiles at the given batch sizes, with 1,000 tokens
+// per request.
 func checkSteps(t *testing.T, got, want engine.Profile, tolerance float64, requests ...int) {
 	t.Helper()
 	for _, n := range requests {
@@ -66,7 +68,8 @@ func TestStudyBusyFleetGivesARangeUnlessItsSpeedsAreGiven(t *testing.T) {
 	}
 }
 
-// Few experts that are soon all read look like many that are read late, until the load is higher than the recorded one.
+// A model whose experts are all read at a small batch size looks like one with many more experts,
+// until the load is higher than the recorded one.
 func TestStudySearchFindsTheSteepGrowthsThatExplainAQuietFleet(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	d := newDraw(t, 123, engine.SlidingWindow)
@@ -93,7 +96,7 @@ func TestOnlyAWholeRunHasIdleEnds(t *testing.T) {
 	}
 }
 
-func TestFleetsDifferByMoreThanOneEngineAndTheTolerance(t *testing.T) {
+func TestFleetRangeIsNarrowWithinOneEngineOrTheTolerance(t *testing.T) {
 	for r, want := range map[FleetRange]bool{{2, 3}: true, {4, 6}: false, {34, 40}: true, {33, 40}: false, {1, 0}: false} {
 		if r.isNarrow() != want {
 			t.Errorf("%+v: narrow is %v", r, !want)

@@ -14,7 +14,7 @@ import (
 const (
 	// knownStart is a whole minute, in seconds since 1970.
 	knownStart = 1_800_000_000
-	// systemTokens begin each prompt of the known traffic.
+	// systemTokens is the length of the system prompt that all prompts of the known traffic share.
 	systemTokens = 2048
 )
 
@@ -27,7 +27,8 @@ type knownRequest struct {
 	cutTo int
 }
 
-// knownTraffic is two minutes of questions behind one system prompt, which need several engines.
+// knownTraffic returns two minutes of questions that share one system prompt. They need several
+// engines.
 func knownTraffic() (all []knownRequest) {
 	random := rand.New(rand.NewPCG(1, 2))
 	for at := 0.0; at < 120; at += random.ExpFloat64() / 10 {
@@ -76,11 +77,12 @@ func csvRow(cells ...any) string {
 	return strings.TrimSuffix(row.String(), "\n")
 }
 
-// fileFormat writes the known traffic. A table has a header, and ends with a column that no plan needs.
+// fileFormat writes the known traffic in one file format. A table has a header, and ends with a
+// column that no plan needs.
 type fileFormat struct {
 	name, header string
 	line         func(q knownRequest) string
-	// blind says that the format can't show which prompts begin alike.
+	// blind means that the format can't show which prompts share a prefix.
 	blind bool
 }
 

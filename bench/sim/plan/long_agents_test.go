@@ -26,7 +26,8 @@ var (
 // fleetTier is the CPU tier of the published fleet of B200, as a multiple of its GPU cache.
 const fleetTier = 1.82
 
-// logOn plays a trace, and returns the table that a proxy would have logged: sessions, times and token counts.
+// logOn simulates a trace, and returns the table that a proxy would have logged: sessions, times
+// and token counts.
 func logOn(t *testing.T, cfg sim.Config, traffic *trace.Trace) (*recording.Recording, answers) {
 	sessions := make(map[*trace.Request]int)
 	for i, s := range traffic.Sessions {
@@ -36,7 +37,7 @@ func logOn(t *testing.T, cfg sim.Config, traffic *trace.Trace) (*recording.Recor
 	}
 	var table strings.Builder
 	table.WriteString("timestamp,completion_start_time,end_time,prompt_tokens,completion_tokens,cached_tokens,session_id\n")
-	cfg.Seed = 7 // not the seed of a plan
+	cfg.Seed = 7 // differs from the seed that plans use
 	s := &simulator{ctx: t.Context(), progress: new(Progress)}
 	all := s.runWhole(cfg, workload{Trace: traffic})
 	for _, a := range all {
@@ -51,7 +52,7 @@ func logOn(t *testing.T, cfg sim.Config, traffic *trace.Trace) (*recording.Recor
 	return r, afterWarmUp(all)
 }
 
-// agentLog is long agents on engines with a busy CPU tier.
+// agentLog is a log of long-context agents on engines with a busy CPU tier.
 type agentLog struct {
 	*recording.Recording
 	truth   sim.Config
@@ -59,8 +60,8 @@ type agentLog struct {
 	answers answers
 }
 
-// newAgentLog has 36 to 44 agents for each engine, around the 40 of the published busy run. They start within 200 s.
-// The router is llm-d's for odd seeds, and else KVCA's.
+// newAgentLog simulates 36 to 44 agents for each engine, around the 40 of the published busy run.
+// They start within 200 s. The router is llm-d's for odd seeds, and KVCA's for even ones.
 func newAgentLog(t *testing.T, seed uint64, engines int) *agentLog {
 	l := &agentLog{
 		truth:   sim.Config{Policy: []string{"cost", "llm-d-affinity"}[seed%2], Backends: engines, Profile: engine.ProfileQwen3Coder480B, CPUTier: fleetTier},
@@ -70,28 +71,30 @@ func newAgentLog(t *testing.T, seed uint64, engines int) *agentLog {
 	return l
 }
 
-// targets are the logged fleet's rate, and one and a half times its TTFT.
+// targets returns the targets for the log: about the logged fleet's request rate, and one and a
+// half times its TTFT.
 func (l *agentLog) targets() Targets {
 	return Targets{TTFT: roundUp(1.5 * l.answers.figures().TTFTP90), Throughput: 0.96}
 }
 
-// double gives a sizing twice its users.
+// double doubles the users of a sizing.
 func double(w *sizing) {
 	const spread = 10 * time.Second
 	w.want.finish += spread.Seconds()
 	w.played = w.played.multiply(2, spread, w.once.sharedNames(2))
 }
 
-// neededForTwice returns the true engines that twice the true agents need behind KVCA.
+// neededForTwice returns how many engines of the actual profile are needed to serve twice the
+// agents with KVCA.
 func (l *agentLog) neededForTwice(t *testing.T) int {
 	all := workload{Trace: l.traffic}
 	w := &sizing{once: all, played: all, clients: clientsOf(l.traffic), targets: l.targets(), want: l.answers.demand(), least: 1, most: maxFactor * l.truth.Backends}
-	w.targets.Throughput = 0.95 // the plan's 0.96 has a margin for that
+	w.targets.Throughput = 0.95 // the plan's target of 0.96 leaves a margin over this
 	double(w)
 	kvca := setups(l.truth, new(Options))[0]
 	kvca.config.Seed = 7
 	s := &simulator{ctx: t.Context(), progress: new(Progress)}
-	meets := func(engines int) bool { return w.targets.metBy(kvca.on(engines, s, w)) } // without a plan's margin
+	meets := func(engines int) bool { return w.targets.metBy(kvca.on(engines, s, w)) } // without a plan's CPU tier margin
 	needed := 2 * l.truth.Backends
 	for needed < w.most && !meets(needed) {
 		needed++
@@ -103,7 +106,7 @@ func (l *agentLog) neededForTwice(t *testing.T) int {
 	return needed
 }
 
-// planForTwice is New for twice the log's agents, without the other set-ups.
+// planForTwice is like New for twice the log's agents, but sizes only KVCA's setup.
 func (l *agentLog) planForTwice(t *testing.T, e Engines) *Plan {
 	targets := l.targets()
 	e.Count, e.Goal = l.truth.Backends, recording.Millis(1000*targets.TTFT)
@@ -120,7 +123,7 @@ func (l *agentLog) planForTwice(t *testing.T, e Engines) *Plan {
 	p.chooseEngines(s, f, w)
 	p.Setups[0].size(p.Engines, s, w)
 	p.Setups[0].nameReserve()
-	f.Config.Backends *= 2 // as busy as the logged ones
+	f.Config.Backends *= 2 // so that the engines are as busy as the logged ones
 	p.judgeAnswer(l.Recording, f, w)
 	if s.err != nil {
 		t.Fatal(s.err)

@@ -45,7 +45,7 @@ func engines(n int) string {
 	return fmt.Sprintf("%d engines", n)
 }
 
-// section is a part of the answer, on the terminal and on the page.
+// section is a part of the report, on the terminal and on the HTML page.
 type section struct {
 	Title string
 	Rows  [][]string // the first has the columns' names
@@ -128,9 +128,10 @@ func (p *Plan) neededSection() section {
 	return s
 }
 
-// neededRow shows the set-up's fleet for the targets of the table. doubt stands behind its size. At most one of Needed and Useful is set:
-// the least fleet that meets the user's targets, or else the one beyond which more engines gain little. The last column names what the next
-// smaller fleet misses, or what this one does if none meets the targets.
+// neededRow returns the setup's row in the table of fleet sizes. doubt is appended to the size. At
+// most one of Needed and Useful is set: the smallest fleet that meets the user's targets, or else
+// the fleet beyond which more engines gain little. The last column lists the targets that the next
+// smaller fleet misses, or that this one misses if no fleet meets them.
 func (u *Setup) neededRow(t Targets, doubt string) []string {
 	size := u.Needed + u.Useful
 	needed, at, limit := strconv.Itoa(size), u.find(size), pointOn(u.runs(), size-1)
@@ -150,8 +151,9 @@ func (u *Setup) neededRow(t Targets, doubt string) []string {
 	return append(append([]string{u.Name, needed + doubt, rate(at.Rate)}, at.timeCells()...), misses)
 }
 
-// todaySection compares all set-ups on one fleet. It adds how much more traffic today's engines would carry (Traffic), unless their number
-// is unknown, the simulation does not explain the recording, or no fleet meets the targets.
+// todaySection compares all setups on one fleet. It adds how much more traffic today's engines
+// would carry (Traffic), unless their number is unknown, the simulation does not explain the
+// recording, or no fleet meets the targets.
 func (p *Plan) todaySection() section {
 	s := section{Title: "On " + engines(p.ComparedOn) + p.doubt(), Rows: [][]string{append([]string{"setup", "hit rate", "requests/s"}, timeColumns...)}}
 	for _, u := range p.Setups {
@@ -195,27 +197,27 @@ func (p *Plan) WriteText(out io.Writer) error {
 //go:embed page.html
 var pageTemplate string
 
-// mark is a labelled place in the chart, in per cent of its width and height.
+// mark is a labelled point in the chart, in percent of its width and height.
 type mark struct {
 	X, Y  float64
 	Label string
 }
 
-// curve is a set-up's line in the chart.
+// curve is a setup's line in the chart.
 type curve struct {
 	Name   string
 	Points []mark
 }
 
-// chart has engines to the right, on a logarithmic scale, and one figure upward.
+// chart plots one figure against the number of engines, which is on a logarithmic X axis.
 type chart struct {
 	Title           string
 	Curves          []curve
 	Engines, Levels []mark
-	Target          float64 // its Y
+	Target          float64 // the Y coordinate of the target line
 }
 
-// scale places a figure in a chart.
+// scale is the Y axis of a chart.
 type scale struct {
 	title  string
 	of     func(*Point) float64
@@ -225,7 +227,7 @@ type scale struct {
 	label  func(value float64) string
 }
 
-// timeScale is logarithmic.
+// timeScale returns a logarithmic axis for a time.
 func (p *Plan) timeScale(title string, target float64, of func(*Point) float64) scale {
 	low, high := target, target
 	for _, s := range p.Setups {
@@ -243,7 +245,7 @@ func (p *Plan) timeScale(title string, target float64, of func(*Point) float64) 
 }
 
 func (p *Plan) charts() []chart {
-	const top = 1.1 // of the throughput
+	const top = 1.1 // the top of the throughput axis
 	scales := []scale{{
 		title: "Share of the recorded requests a second", of: func(at *Point) float64 { return at.Throughput }, target: p.TargetThroughput,
 		y: func(share float64) float64 { return 100 * max(top-share, 0) / top }, levels: []float64{0, 0.25, 0.5, 0.75, 1},

@@ -1,32 +1,42 @@
 // Package plan sizes a fleet for recorded traffic. It fits the simulator's engines to the recording, and
 // then searches the number of engines and of users that meet the targets. Equal input gives equal results.
 //
-// A line is one recorded request. A profile is a simulated engine's costs and sizes. A step is one pass of the model over all
-// running requests, and its growth is how it gets longer with the load. A stall is the delay that a prefill causes to other
-// answers. A penalty says how badly a growth explains the evidence. The plan's match says how well the simulated engines
-// reproduce the recording.
+// The package uses these terms. A line is one recorded request, and an answer is a response with
+// its times and token counts. A profile is a simulated engine's costs and sizes. A step is one
+// forward pass over all running requests, and a growth describes how the step time increases with
+// the load. A stall is the delay that a prefill causes to concurrent responses. A penalty measures
+// how badly a growth explains the data. The plan's match says how well the simulated engines
+// reproduce the recording. A CPU tier is an offloaded KV cache. A unit is trace.UnitTokens tokens
+// of a prompt, and its "name" is an ID that stands for its content.
 //
-// A plan plays the peak of a recording: about 2,500 requests for each engine, and 20,000 for a small fleet, or
-// more if answers take long. With prompts of over 40,000 tokens it plays fewer. What the recorded caches held is put into the simulated ones first, and the first
-// tenth of the requests is not counted. Searches end at eight times today's engines, or 512 if today's are
+// A plan replays the peak of a recording: about 2,500 requests for each engine, and 20,000 for a
+// small fleet, or more if responses take long. With prompts of over 40,000 tokens it replays fewer.
+// The simulated caches are first filled with what the recorded caches held, and the first tenth of
+// the requests is not counted. Searches end at eight times today's engines, or 512 if today's are
 // unknown, and at eight times the users.
 //
-// The peak is the hour with the most uncached prompt tokens and output tokens, or 15 or 5 minutes that have over one and a
-// half times as many a second. With long prompts it is never 5 minutes. A file is too short if it has fewer than 200 requests, lasts under 45 s and ends before the
-// engines have filled up, or has prompts that repeat ever more toward its end.
+// The peak is the hour with the most uncached prompt tokens and output tokens. A window of 15 or 5
+// minutes is used instead if its token rate is over one and a half times as high. With long
+// prompts, the window is never 5 minutes. A recording is too short if it has fewer than 200
+// requests, lasts under 45 s and ends before the engines have filled up, or has a hit rate that is
+// still rising at its end.
 //
-// A fleet of another size runs at another load, so a plan depends on how a step grows with the load. One request of DeepSeek V3 takes
-// 8 ms a token and 16 requests take 17, where a dense model takes 8 and 10. A file shows how times per token spread, and how they follow
-// the whole fleet's load (token_times.go). If it says which engine answered, it also shows how they follow that engine's load
-// (engine_loads.go). The fit searches dense models and mixtures of experts for the growths that give the same times (growth.go). The
-// plan sizes KVCA's fleet for the best of those, the fastest and the slowest, and goes on with the one that needs most engines.
+// A fleet of another size runs at another load, so a plan depends on how the step time grows with
+// the load. With DeepSeek V3, a token takes 8 ms for one request and 17 ms for 16 requests, where a
+// dense model takes 8 and 10. A recording shows the spread of the times per token, and how they
+// follow the whole fleet's load (token_times.go). If it says which engine served each request, it
+// also shows how they follow that engine's load (engine_loads.go). The fit searches dense and
+// mixture-of-experts models for the growths that give the same times (growth.go). The plan sizes
+// KVCA's fleet for the best-fitting, the fastest and the slowest of these, and continues with the
+// one that needs the most engines.
 //
 // Long prompts and a CPU tier have costs of their own, which fit_costs.go fits.
 //
-// A fitted or assumed speed is never below what the recording proves. A speed is marked as unknown if it ends at the bound of
-// what is plausible, or if even the faster answers were much slower than the lone request that the fit arrives at. In an overloaded fleet all requests wait, so the
-// prefill speed is read from how much prefills slow the answers beside them. That is too high for engines whose prefills
-// run apart from their answers, which need --prefill-speed.
+// A fitted or assumed speed is never below what the recording proves. A speed is marked as unknown
+// if it ends at the bound of what is plausible, or if even the faster responses were much slower
+// than the fitted speed of a single request. In an overloaded fleet all requests are queued, so the
+// prefill speed is inferred from how much prefills slow concurrent responses. That estimate is too
+// high for engines whose prefills do not stall decoding, which need --prefill-speed.
 package plan
 
 import (
@@ -46,61 +56,64 @@ import (
 )
 
 const (
-	// maxFactor bounds the searches: at most so many times today's engines, or the recorded users.
+	// maxFactor limits the searches to this multiple of today's engines, or of the recorded users.
 	maxFactor = 8
-	// mostUnknown bounds them where today's engines are unknown.
+	// mostUnknown is the largest fleet that is tried if today's fleet size is unknown.
 	mostUnknown   = 512
 	trafficRounds = 5
-	// workShare is the part of the answers whose end counts as the end of traffic without arrival
-	// times. The last few would only show the longest session.
+	// workShare defines the duration of traffic without arrival times: the time until this fraction
+	// of the responses has ended. The last few would only show the longest session.
 	workShare = 0.95
-	// overloadShare is the part of the requests that an overloaded fleet refuses at least.
+	// overloadShare is the fraction of rejected requests from which a fleet counts as overloaded.
 	overloadShare = 0.01
-	// notedShortfall is the share added to the TPOT from which a note tells of it.
+	// notedShortfall is the TPOT correction from which the plan mentions it in a note.
 	notedShortfall = 0.03
 )
 
-// A Fit is the simulated engine that matches the recording; its alternatives explain the file too, but with another growth of the step. A
-// Point is one simulated run of a Setup. A set-up's Needed is the fewest engines that meet the targets. If none do, that is 0, and Useful
-// is the fleet beyond which more engines gain little. Today is its run on
-// Plan.ComparedOn engines. A simulator keeps its error in s.err.
+// A Fit is the simulated engine that matches the recording. Its alternatives explain the recording
+// too, but with another growth. A Point is one simulated run of a Setup. A setup's Needed is the
+// fewest engines that meet the targets. If no fleet does, Needed is 0, and Useful is the fleet
+// beyond which more engines gain little. Today is the setup's run on Plan.ComparedOn engines. A
+// simulator keeps its error in s.err.
 
 // Options say what a plan is for.
 type Options struct {
 	Engines Engines
-	// TTFT and TPOT are targets for the 90th percentile of the time to the first token and of the time per
-	// output token. A TPOT of 0 is none.
+	// TTFT and TPOT are targets for the 90th percentile of the time to the first token and of the
+	// time per output token. A TPOT of 0 means no target.
 	TTFT, TPOT time.Duration
-	// Throughput is the least share of the recorded requests a second that a fleet must serve, 0 to 1.
+	// Throughput is the fraction of the recorded request rate that a fleet must serve, from 0 to 1.
 	Throughput float64
 	// Compare are policies and other routers' rules to size a fleet for, besides round-robin.
 	Compare []string
 	// SessionWait is the value of --session-wait to try.
 	SessionWait time.Duration
-	// OnUnreachable, unless it is nil, gets a sentence as soon as it is known that no fleet meets the targets.
-	// It is called on the goroutine of New.
+	// OnUnreachable, if not nil, is called with a message as soon as it is known that no fleet
+	// meets the targets. It is called on the goroutine of New.
 	OnUnreachable func(sentence string)
-	// OnFleet gets one likewise as soon as KVCA's own fleet is known.
+	// OnFleet is called in the same way as soon as the fleet size for KVCA is known.
 	OnFleet func(sentence string)
-	// Charts adds runs to the set-ups' curves that no search has needed.
+	// Charts adds extra runs to the setups' curves, beyond those that the searches need.
 	Charts bool
 }
 
-// Plan is the answer of `kvca plan`. Times are in seconds.
+// Plan is the result of `kvca plan`. Times are in seconds.
 type Plan struct {
 	Model  string `json:"model"`
 	Format string `json:"format"`
-	// Requests and Seconds are of the part of the recording that was simulated.
+	// Requests and Seconds describe the part of the recording that was simulated.
 	Requests int     `json:"requests"`
 	Seconds  float64 `json:"duration_s"`
 	// From and To say when that part was, in the form of the flags. They are empty for agent sessions.
 	From string `json:"from,omitempty"`
 	To   string `json:"to,omitempty"`
-	// FileRequests is how many the whole file has for the model.
+	// FileRequests is the number of requests for the model in the whole file.
 	FileRequests int `json:"file_requests"`
-	// TooShort says why a longer file may give another plan, "" if there is no sign of that.
+	// TooShort is the reason why a longer recording may give a different plan, or "" if nothing
+	// suggests that.
 	TooShort string `json:"too_short,omitempty"`
-	// Engines is today's fleet, 0 if it is unknown. Set-ups are then compared on the fleet that KVCA needs.
+	// Engines is the size of today's fleet, or 0 if it is unknown. In that case, setups are
+	// compared on the fleet that KVCA needs.
 	Engines    int `json:"engines"`
 	ComparedOn int `json:"compared_on"`
 	// Fitted describes the simulated engine that matches the recording best.
@@ -113,48 +126,51 @@ type Plan struct {
 	Target           float64 `json:"target_ttft_p90_s"`
 	TargetTPOT       float64 `json:"target_tpot_p90_s"`
 	TargetThroughput float64 `json:"target_throughput"`
-	// Reachable is nil unless no fleet meets the targets. It has those for which the set-ups are then sized.
+	// Reachable is nil unless no fleet meets the targets. It then holds the relaxed targets for
+	// which the setups are sized.
 	Reachable *Targets `json:"reachable_targets,omitempty"`
 	// Setups are the ways to run the fleet that are compared, such as round-robin. The first is always plain KVCA.
 	Setups []Setup `json:"setups"`
-	// Range is nil unless the file leaves open how a step grows, and KVCA's fleet depends on that. The set-ups are then sized
-	// for the engines that need the largest fleet.
+	// Range is nil unless the recording does not determine the growth and KVCA's fleet size depends
+	// on it. The setups are then sized for the profile that needs the largest fleet.
 	Range *FleetRange `json:"engines_range,omitempty"`
-	// SizedFor describes the engine that the set-ups have, if that is not the one of Fitted.
+	// SizedFor describes the engine that the setups use, if it differs from Fitted.
 	SizedFor string `json:"sized_for_engine,omitempty"`
-	// Traffic is how many times the recorded users today's engines carry with KVCA. It is 0 for less than
-	// an eighth, for an unknown fleet, and for one that refused requests for a reason that is not simulated.
+	// Traffic is the multiple of the recorded users that today's engines can serve with KVCA. It is
+	// 0 for less than an eighth, for an unknown fleet, and for a fleet that rejected requests for a
+	// reason that is not simulated.
 	Traffic float64 `json:"traffic_factor"`
-	// Shortage compares --session-wait 0 with Options.SessionWait on half the engines that it needs. It is
-	// empty if there is no such fleet.
+	// Shortage compares --session-wait 0 with Options.SessionWait on half the engines that KVCA
+	// needs. It is empty if there is no such fleet.
 	Shortage []Point `json:"session_wait_on_half,omitempty"`
-	// Caveats name, in a few words each, the Notes that may change the answer.
+	// Caveats are short labels for the Notes that may change the result.
 	Caveats []string `json:"caveats,omitempty"`
 	Notes   []string `json:"notes"`
 
 	sessionWait time.Duration
-	// refusedUnexplained says that today's fleet refused requests which the simulated one answers in time.
+	// refusedUnexplained means that today's fleet rejected requests which the simulated fleet
+	// serves in time.
 	refusedUnexplained bool
 }
 
-// sizing is a workload, and what a fleet must make of it.
+// sizing is a workload, and the targets that a fleet must meet on it.
 type sizing struct {
 	excerpt
 	// once is the workload of the excerpt, and played the workload of all its rounds.
 	once, played workload
 	clients      []client
 	targets      Targets
-	// reachable stands in for targets that no fleet meets. It is nil otherwise.
+	// reachable replaces the targets if no fleet meets them. It is nil otherwise.
 	reachable *Targets
-	want      timing  // how long a fleet may take to finish all work, and to answer a later turn
+	want      timing  // how long a fleet may take to finish all work, and to serve a follow-up
 	rate      float64 // recorded requests a second
-	// tpotShortfall is the share to add to each simulated TPOT p90.
+	// tpotShortfall is the fraction to add to each simulated TPOT p90.
 	tpotShortfall float64
 	// least and most bound the engines that are tried.
 	least, most int
 }
 
-// judge sums up a run that should have taken want.
+// judge summarizes a run, measuring its throughput against the timing want.
 func (w *sizing) judge(engines int, run answers, want timing) Point {
 	p := Point{Engines: engines, Figures: run.figures(), Throughput: throughput(w.clients, want, run.timing(), w.settle)}
 	p.TPOTP90 *= 1 + w.tpotShortfall
@@ -163,7 +179,8 @@ func (w *sizing) judge(engines int, run answers, want timing) Point {
 	return p
 }
 
-// tryFleet makes a run and judges it. It stops a run that has surely missed some targets.
+// tryFleet simulates a fleet and judges the run. It stops early once the run is certain to miss a
+// target.
 func (w *sizing) tryFleet(cfg sim.Config, played workload, want timing, t Targets, s *simulator) Point {
 	late := lateAnswers{ttft: t.TTFT, tpot: t.TPOT / (1 + w.tpotShortfall), requests: played.Requests()}
 	all, isStopped := s.runUntil(cfg, played, late.add)
@@ -200,7 +217,8 @@ func New(ctx context.Context, r *recording.Recording, o Options, progress *Progr
 		p.ComparedOn = cmp.Or(kvca.Needed, kvca.Useful, minEngines)
 	}
 
-	// One core sizes KVCA's fleet, from which the other searches start. The others meanwhile run each set-up on today's fleet.
+	// One CPU core sizes KVCA's fleet, from which the other searches start. Meanwhile the other
+	// cores run each setup on today's fleet.
 	others := newWorkers(ctx, progress, runtime.GOMAXPROCS(0)-1)
 	for i := 1; i < len(p.Setups); i++ {
 		others.add(func(s *simulator) { p.Setups[i].Today = p.Setups[i].on(p.ComparedOn, s, w) })
@@ -224,7 +242,7 @@ func New(ctx context.Context, r *recording.Recording, o Options, progress *Progr
 	return p, p.sizeOthers(newWorkers(ctx, progress, runtime.GOMAXPROCS(0)), w, o.Charts)
 }
 
-// fleetSentence tells KVCA's own fleet, which must be known.
+// fleetSentence returns the message with KVCA's fleet size, which must be known.
 func (p *Plan) fleetSentence() string {
 	if p.Range != nil {
 		return p.Range.sentence()
@@ -232,7 +250,7 @@ func (p *Plan) fleetSentence() string {
 	return fmt.Sprintf("KVCA needs %s%s.", engines(p.Setups[0].Needed), p.doubt())
 }
 
-// newPlan returns a plan whose set-ups are not yet sized.
+// newPlan returns a plan whose setups are not yet sized.
 func newPlan(r *recording.Recording, f *Fit, o *Options) *Plan {
 	return &Plan{
 		Model: r.Model, Format: r.Format, Engines: cmp.Or(o.Engines.Count, r.Fleet.Engines), Setups: setups(f.Config, o),
@@ -242,7 +260,8 @@ func newPlan(r *recording.Recording, f *Fit, o *Options) *Plan {
 	}
 }
 
-// newSizing takes the peak of a recording, and the time that it took.
+// newSizing builds the workload from the peak of a recording, and takes the required timing from
+// it.
 func (p *Plan) newSizing(r *recording.Recording, f *Fit) *sizing {
 	w := &sizing{
 		once: workload{Trace: r.Sessions}, targets: p.targets(),
@@ -267,9 +286,11 @@ func (p *Plan) newSizing(r *recording.Recording, f *Fit) *sizing {
 	return w
 }
 
-// runAmple plays the workload on the largest fleet that is tried, and beside it on today's. No smaller fleet can be asked to be faster, so its timing is the least
-// that is wanted. A target that it misses for another reason than its size is out of reach, unless a smaller fleet meets it. That
-// happens if each further engine has to compute the shared prompts again.
+// runAmple simulates the workload on the largest fleet that is tried, and concurrently on today's
+// fleet. No smaller fleet can be expected to be faster, so the required timing is never stricter
+// than the largest fleet's. A target that the largest fleet misses for a reason other than its size
+// is unreachable, unless a smaller fleet meets it. That can happen because each further engine has
+// to compute the shared prompts again.
 func (p *Plan) runAmple(s *simulator, w *sizing) {
 	kvca := &p.Setups[0]
 	var today answers
@@ -298,7 +319,8 @@ func (p *Plan) targets() Targets {
 	return Targets{TTFT: p.Target, TPOT: p.TargetTPOT, Throughput: p.TargetThroughput}
 }
 
-// heedRefusals keeps a fleet that refused requests from shrinking, if the simulation does not show it overloaded.
+// heedRefusals keeps the plan from recommending a smaller fleet if today's fleet rejected requests,
+// but the simulation does not show it as overloaded.
 func (p *Plan) heedRefusals(s *simulator, w *sizing) {
 	refused := 0
 	for _, l := range w.lines {
@@ -315,7 +337,7 @@ func (p *Plan) heedRefusals(s *simulator, w *sizing) {
 	}
 }
 
-// sizeOthers makes all runs that follow from KVCA's fleet, side by side.
+// sizeOthers runs, in parallel, all simulations that depend on KVCA's fleet size.
 func (p *Plan) sizeOthers(work *workers, w *sizing, charts bool) error {
 	kvca := &p.Setups[0]
 	if p.Engines > 0 && !p.refusedUnexplained && p.Reachable == nil {
@@ -338,15 +360,15 @@ func (p *Plan) sizeOthers(work *workers, w *sizing, charts bool) error {
 	return work.wait()
 }
 
-// fillCurve adds runs on half, twice and three quarters of the set-up's fleet.
+// fillCurve adds runs on half, twice and three quarters of the setup's fleet.
 func (u *Setup) fillCurve(s *simulator, w *sizing) {
 	for _, factor := range []float64{0.5, 0.75, 2} {
 		u.on(fleetWithin(factor*float64(cmp.Or(u.Needed, u.Useful, w.most)), 1, w.most), s, w)
 	}
 }
 
-// traffic returns Plan.Traffic. If fewer engines than today's are needed, it fills those and scales the
-// result up, which is faster and errs low.
+// traffic returns Plan.Traffic. If fewer engines than today's are needed, it finds the capacity of
+// that smaller fleet and scales the result up, which is faster and errs low.
 func (p *Plan) traffic(s *simulator, w *sizing) float64 {
 	kvca := &p.Setups[0]
 	cfg := kvca.configOn(min(cmp.Or(kvca.Needed, p.Engines), p.Engines))
@@ -402,7 +424,7 @@ func (p *Plan) noteLimits(w *sizing) {
 		largest.Engines, seconds(largest.TTFTP90), seconds(largest.TPOTP90))
 }
 
-// unreachable says what the largest fleet makes of the targets that it misses.
+// unreachable returns a message with the largest fleet's figures for the targets that it misses.
 func (p *Plan) unreachable() string {
 	curve := p.Setups[0].Curve
 	largest := curve[len(curve)-1]
@@ -416,13 +438,15 @@ func (p *Plan) unreachable() string {
 	return fmt.Sprintf("the targets can't be reached: %d engines still give %s; that needs faster engines or shorter prompts", largest.Engines, strings.Join(figures, ", and "))
 }
 
-// fleetTolerance is the share by which two fleets may differ, and count as the same answer. They may always differ by one engine.
+// fleetTolerance is the relative difference up to which two fleet sizes count as the same result.
+// They may always differ by one engine.
 const fleetTolerance = 0.15
 
-// FleetRange has the fleets that KVCA needs on the different engines that explain a file.
+// FleetRange is the range of fleet sizes that KVCA needs with the different profiles that explain a
+// recording.
 type FleetRange struct {
 	Least int `json:"least"`
-	// Most is 0 if some of those engines miss the targets on every fleet that was tried.
+	// Most is 0 if some of those profiles miss the targets on every fleet that was tried.
 	Most int `json:"most"`
 }
 
@@ -430,7 +454,7 @@ func (r FleetRange) isNarrow() bool {
 	return r.Most > 0 && float64(r.Most-r.Least) <= max(fleetTolerance*float64(r.Most), 1)
 }
 
-// sentence tells the range to the user.
+// sentence describes the range for the user.
 func (r FleetRange) sentence() string {
 	if r.Most == 0 {
 		return fmt.Sprintf("KVCA needs %s or more: with some engines that explain this file, no fleet meets the targets.", engines(r.Least))
@@ -438,8 +462,9 @@ func (r FleetRange) sentence() string {
 	return fmt.Sprintf("KVCA needs %d to %s: engines of several kinds explain this file, and the table is for the most demanding.", r.Least, engines(r.Most))
 }
 
-// chooseEngines gives all set-ups those engines that explain the file and need the largest fleet. It sizes KVCA's set-up, and sets
-// Range if other engines need another fleet. It keeps the fitted engines if none meet the targets.
+// chooseEngines selects, among the profiles that explain the recording, the one that needs the
+// largest fleet, and gives it to all setups. It sizes KVCA's setup, and sets Range if other
+// profiles need a different fleet. It keeps the fitted profile if none meets the targets.
 func (p *Plan) chooseEngines(s *simulator, f *Fit, w *sizing) {
 	if len(f.alternatives) == 0 {
 		return
@@ -470,8 +495,8 @@ func (p *Plan) chooseEngines(s *simulator, f *Fit, w *sizing) {
 	}
 }
 
-// sizeAlternatives sizes KVCA's set-up for the fitted engines. Then it does so for the alternatives that are fastest and slowest
-// at the load of that fleet.
+// sizeAlternatives sizes KVCA's setup for the fitted profile, and then for the alternatives that
+// are fastest and slowest at that fleet's load.
 func (p *Plan) sizeAlternatives(s *simulator, f *Fit, w *sizing) []Setup {
 	best := &p.Setups[0]
 	if w.reachable == nil {
@@ -504,14 +529,15 @@ const (
 	nearThroughput = 0.97
 )
 
-// Targets are what a fleet must meet. Times are 90th percentiles in seconds, and a TPOT of 0 is none.
+// Targets are what a fleet must meet. Times are 90th percentiles in seconds, and a TPOT of 0 means
+// no target.
 type Targets struct {
 	TTFT       float64 `json:"ttft_p90_s"`
 	TPOT       float64 `json:"tpot_p90_s"`
 	Throughput float64 `json:"throughput"`
 }
 
-// misses names the targets that a run misses.
+// misses lists the targets that a run misses.
 func (t Targets) misses(p Point) (names []string) {
 	miss := func(target string, missed bool) {
 		if missed {
@@ -540,7 +566,7 @@ func (t Targets) near(best Point) Targets {
 	return t
 }
 
-// roundUp keeps two digits of a time in seconds.
+// roundUp rounds a time in seconds up to two significant digits.
 func roundUp(s float64) float64 {
 	scale := math.Pow(10, 1-math.Floor(math.Log10(s)))
 	return math.Ceil(s*scale) / scale

@@ -23,7 +23,7 @@ import (
 	"kvca/proxy/status/observe/tap"
 )
 
-// recordOn makes up questions about 100 documents, and times them on four engines of a profile.
+// recordOn generates questions about 100 documents, and records them on four engines of a profile.
 func recordOn(t *testing.T, profile engine.Profile) (*recording.Recording, sim.Config) {
 	const gap = 125 // ms
 	r := &recording.Recording{Model: "m", Fleet: recording.Fleet{Engines: 4, Policy: "cost", GPUTokens: profile.KVTokens}, HasCachedTokens: true}
@@ -78,7 +78,7 @@ func TestAPlanPredictsWhatWasNotRecorded(t *testing.T) {
 	}
 }
 
-func TestAPlanSaysWhatItCannotTell(t *testing.T) {
+func TestPlanWarnsOfAPoorMatchUnreachableTargetsAndAFittedCache(t *testing.T) {
 	longtest.SkipIfShort(t)
 	r, _ := recordOn(t, engine.Profile8B)
 	r.Fleet.GPUTokens = 0
@@ -93,8 +93,8 @@ func TestAPlanSaysWhatItCannotTell(t *testing.T) {
 	}
 }
 
-// agents makes up 24 agents that each wait for an answer, pause for a second and ask again. They are timed on
-// four engines of the 8b profile, and all their turns add the same number of tokens.
+// agents records 24 agents that each wait for a response, pause for a second and ask again. They
+// run on four engines of the 8b profile, and all their turns add the same number of tokens.
 func agents(t *testing.T) *recording.Recording {
 	const count, turns, answerUnits = 24, 10, 2
 	work := new(trace.Trace)
@@ -151,7 +151,7 @@ func TestAFleetMustCarryTheTrafficAndMeetEachTarget(t *testing.T) {
 
 func TestAPlanComparesWithOtherRoutersAndSessionWait(t *testing.T) {
 	longtest.SkipIfShort(t)
-	small := Engines{CacheTokens: 60_000, PrefillSpeed: 20_000} // holding pays only if a miss takes time
+	small := Engines{CacheTokens: 60_000, PrefillSpeed: 20_000} // session admission pays off only if a cache miss takes time
 	p, text := mustPlan(t, agents(t), Options{Engines: small, Throughput: 0.9, Compare: []string{"smg"}, SessionWait: time.Minute})
 	if p.Setups[2].Name != "smg" || p.Setups[2].Needed == 0 || !strings.Contains(text, "KVCA, --session-wait 1m") || p.Shortage[1].HitRate < p.Shortage[0].HitRate+0.1 {
 		t.Errorf("on too few engines: %+v\n%s", p.Shortage, text)
@@ -161,7 +161,7 @@ func TestAPlanComparesWithOtherRoutersAndSessionWait(t *testing.T) {
 	}
 }
 
-func TestASpeedThatTheDataCannotTellIsAssumedOrGiven(t *testing.T) {
+func TestSpeedThatTheRecordingDoesNotShowIsAssumedOrGiven(t *testing.T) {
 	longtest.SkipIfShort(t)
 	r := agents(t)
 	r.Lines = slices.DeleteFunc(r.Lines, func(l *recording.Line) bool { return l.Input-l.Cached > 1000 })
@@ -173,7 +173,7 @@ func TestASpeedThatTheDataCannotTellIsAssumedOrGiven(t *testing.T) {
 	}
 }
 
-func TestStudyRefusedRequestsAreDemand(t *testing.T) {
+func TestStudyRejectedRequestsCountAsDemand(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	r, _ := recordOn(t, engine.Profile70B)
 	answered, _ := mustPlan(t, r, Options{Throughput: 0.96})
@@ -190,7 +190,7 @@ func TestStudyRefusedRequestsAreDemand(t *testing.T) {
 	}
 }
 
-func TestAFleetThatRefusedRequestsIsNotToldToShrink(t *testing.T) {
+func TestPlanDoesNotShrinkAFleetThatRejectedRequests(t *testing.T) {
 	longtest.SkipIfShort(t)
 	r, _ := recordOn(t, engine.Profile8B)
 	for i := 0; i < len(r.Lines); i += 4 {
@@ -201,7 +201,7 @@ func TestAFleetThatRefusedRequestsIsNotToldToShrink(t *testing.T) {
 	}
 }
 
-func TestAModelsNameStaysTextInABrowser(t *testing.T) {
+func TestModelNameIsEscapedInTheHTMLReport(t *testing.T) {
 	longtest.SkipIfShort(t)
 	if _, err := exec.LookPath("chromium"); err != nil {
 		t.Skip("no Chromium is installed")
@@ -222,7 +222,8 @@ func TestAModelsNameStaysTextInABrowser(t *testing.T) {
 	}
 }
 
-// unstalled has two engines whose answers take a fixed time for a token, and whose first tokens all wait so many ms.
+// unstalled returns a recording of two engines with a constant time per output token, whose first
+// tokens are all delayed by about wait. All arguments are in ms.
 func unstalled(wait, promptToken, outputToken float64) *recording.Recording {
 	random := rand.New(rand.NewPCG(1, 2))
 	r := &recording.Recording{Fleet: recording.Fleet{Engines: 2, Policy: "round-robin", GPUTokens: 461_000}, HasCachedTokens: true}
@@ -261,7 +262,7 @@ func TestStudyMatchIsGoodOnlyForWhatWasTested(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	truth := engine.Profile70B
 	truth.KVTokens = 60_000
-	scaleLoad(&truth, 20) // no answer comes near a lone request's speed
+	scaleLoad(&truth, 20) // no response comes near the speed of a single request
 	r := thrashing(t, truth, 2)
 	for target, want := range map[time.Duration]string{time.Minute: "good", 2 * time.Second: "unknown"} {
 		p, text := mustPlan(t, r, Options{TTFT: target, Engines: Engines{PrefillSpeed: 10_000}})
@@ -271,7 +272,7 @@ func TestStudyMatchIsGoodOnlyForWhatWasTested(t *testing.T) {
 	}
 }
 
-func TestPlanThatNamesNoFleetNeedsAKnownLoneSpeed(t *testing.T) {
+func TestPlanWithNoSufficientFleetNeedsAKnownDecodeSpeed(t *testing.T) {
 	for source, want := range map[string]string{fitted: "good", unknown: "unknown"} {
 		p := &Plan{Match: "good", Sources: Sources{Decode: source, Growth: fitted}, Setups: make([]Setup, 1)}
 		p.judgeAnswer(new(recording.Recording), new(Fit), new(sizing))
@@ -292,7 +293,7 @@ func TestTPOTIsMatchedWhereItIsATarget(t *testing.T) {
 	}
 }
 
-func TestStudyFleetThatMissedItsTPOTIsNotToldThatItIsEnough(t *testing.T) {
+func TestStudyFleetThatMissedItsTPOTIsNotReportedAsSufficient(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	d := questionsOn(t, engine.Profile70B)
 	d.slower = 1.2
@@ -304,7 +305,7 @@ func TestStudyFleetThatMissedItsTPOTIsNotToldThatItIsEnough(t *testing.T) {
 	}
 }
 
-func TestTPOTShortfallOnlySlowsAPlan(t *testing.T) {
+func TestTPOTShortfallIsClampedAndZeroInOverload(t *testing.T) {
 	for name, c := range map[string]struct {
 		recorded, simulated float64
 		overloaded          bool
@@ -323,7 +324,7 @@ func TestTPOTShortfallOnlySlowsAPlan(t *testing.T) {
 	}
 }
 
-func TestFileWithoutAFitIsComparedByTheRequestsThatRanAtOnce(t *testing.T) {
+func TestFileWithoutAFitIsCheckedByItsConcurrency(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for outputToken, unlike := range map[float64]bool{13: false, 100: true} {
 		r := unstalled(20, 0.1, outputToken)
@@ -336,7 +337,7 @@ func TestFileWithoutAFitIsComparedByTheRequestsThatRanAtOnce(t *testing.T) {
 	}
 }
 
-func TestPlanSaysThatTurnsWithoutTimesOfAnswersDoNotWait(t *testing.T) {
+func TestPlanWarnsOfFollowUpsWithoutResponseTimes(t *testing.T) {
 	for _, c := range []struct {
 		line recording.Line
 		want bool

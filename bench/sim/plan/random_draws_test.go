@@ -23,20 +23,23 @@ type dice struct{ *rand.Rand }
 // between is uniform on a logarithmic scale.
 func (d dice) between(low, high float64) float64 { return low * math.Pow(high/low, d.Float64()) }
 
-// draw is random traffic on random engines, with targets and the fleet that they truly need.
+// draw is a random test case: traffic, an engine profile, latency targets, and the number of
+// engines that is actually needed. truth is the actual profile, which the planner must estimate.
 type draw struct {
 	truth       engine.Profile
 	attention   engine.Attention
-	slower      float64 // how many times as long every second engine takes; 0 for equal ones
+	slower      float64 // the factor by which every second engine is slower; 0 for equal engines
 	application trace.Application
 	traffic     *trace.Trace
-	// A file has the requests that arrived from from to to. In half of the draws, traffic runs before and after that.
+	// The recording has the requests that arrived between from and to. In half of the draws, there
+	// is also traffic before and after that window.
 	from, to time.Duration
 	targets  Targets
 	needed   int
 }
 
-// newDraw has experts for odd seeds. It draws the traffic again until it needs at least four engines, so that half is still a fleet.
+// newDraw returns the test case for a seed. Odd seeds get a mixture-of-experts model. It draws the
+// traffic again until it needs at least four engines, so that half of them are still a fleet.
 func newDraw(t *testing.T, seed uint64, attention engine.Attention) *draw {
 	chance := dice{rand.New(rand.NewPCG(seed, 103))}
 	d := &draw{truth: drawDense(chance), attention: attention}
@@ -63,7 +66,8 @@ func drawDense(chance dice) engine.Profile {
 	return p
 }
 
-// drawTraffic draws questions or conversations, of which each of so many engines runs about 3 to 30 at once.
+// drawTraffic draws single questions or conversations, at a rate at which each of the given number
+// of engines runs about 3 to 30 requests at once.
 func (d *draw) drawTraffic(chance dice, engines int, cut bool) {
 	a := trace.Application{
 		Kind: "questions", Share: 1, Arrivals: trace.Steady, Siblings: 1, Turns: 1, Skew: 1,
@@ -95,7 +99,8 @@ func (d *draw) drawTraffic(chance dice, engines int, cut bool) {
 	}
 }
 
-// drawTargets sets targets that so many engines meet, and finds the least fleet that does. A third have no target for the TPOT.
+// drawTargets sets targets that the given number of engines meets, and finds the smallest fleet
+// that meets them. A third of the draws have no TPOT target.
 func (d *draw) drawTargets(t *testing.T, chance dice, engines int) {
 	on := func(engines int) Point { return Point{Figures: afterWarmUp(d.play(t, engines, "cost")).figures()} }
 	reached := on(engines)
@@ -113,12 +118,13 @@ func (d *draw) drawTargets(t *testing.T, chance dice, engines int) {
 	}
 }
 
-// config describes so many of the true engines. Its seed is not the seed of a plan.
+// config describes a fleet of the given size with the actual profile. Its seed differs from the one
+// that plans use.
 func (d *draw) config(engines int, policy string) sim.Config {
 	return sim.Config{Policy: policy, Backends: engines, Profile: d.truth, Layout: sim.Layout(d.attention), Slower: d.slower, Unweighted: true, Seed: 7}
 }
 
-// layout returns what the true engines report.
+// layout returns the cache layout that the actual engines report.
 func (d *draw) layout() recording.Layout {
 	l := d.config(1, "cost").EngineLayout()
 	told := recording.Layout{Attention: d.attention.String(), BlockTokens: l.Profile.BlockTokens}
@@ -131,7 +137,8 @@ func (d *draw) layout() recording.Layout {
 	return told
 }
 
-// play returns the answers that a file would have, on so many of the true engines.
+// play simulates the traffic on the given number of actual engines, and returns the responses in
+// the recording's window.
 func (d *draw) play(t *testing.T, engines int, policy string) (all answers) {
 	cfg := d.config(engines, policy)
 	cfg.OnAnswer = func(a sim.Answer) {
@@ -146,7 +153,8 @@ func (d *draw) play(t *testing.T, engines int, policy string) (all answers) {
 	return all
 }
 
-// record returns what kvca record would write on so many engines. With another policy, it is a log that names neither that nor the engines.
+// record returns what kvca record would write for a fleet of the given size. With otherPolicy, it
+// returns another router's log, which omits the policy and which engine served each request.
 func (d *draw) record(t *testing.T, engines int, otherPolicy string) *recording.Recording {
 	earlier := make(map[*trace.Request]*trace.Request)
 	for _, s := range d.traffic.Sessions {
@@ -183,7 +191,8 @@ func (d *draw) record(t *testing.T, engines int, otherPolicy string) *recording.
 	return r
 }
 
-// withoutEngineNumbers makes a recording one of release 0.11.0, which does not say which engine answered.
+// withoutEngineNumbers converts a recording to the form of release 0.11.0, which does not say which
+// engine served a request.
 func withoutEngineNumbers(r *recording.Recording) *recording.Recording {
 	for _, l := range r.Lines {
 		l.Engine = 0

@@ -23,13 +23,13 @@ var (
 	unnumbered  = flag.Bool("without-engine-numbers", false, "leave out of its recordings which engine answered")
 )
 
-// plan sizes KVCA's fleet by a recording. It is New without the other set-ups.
+// plan sizes KVCA's fleet from a recording. It is like New without the other setups.
 func (d *draw) plan(t *testing.T, r *recording.Recording, e Engines) *Plan {
 	e.Goal = recording.Millis(1000 * d.targets.TTFT)
 	f := mustFit(t, r, e)
 	s := &simulator{ctx: t.Context(), progress: new(Progress)}
 	p := newPlan(r, f, &Options{TTFT: e.Goal, TPOT: recording.Millis(1000 * d.targets.TPOT)})
-	if d.application.Turns == 1 { // the rate of clients that wait depends on the recorded fleet, so it has no truth
+	if d.application.Turns == 1 { // the rate of multi-turn clients depends on the recorded fleet, so it has no true value
 		p.TargetThroughput = 0.96
 	}
 	w := p.newSizing(r, f)
@@ -43,16 +43,17 @@ func (d *draw) plan(t *testing.T, r *recording.Recording, e Engines) *Plan {
 	return p
 }
 
-// measuredSpeeds returns the decode speeds that kvca bench would print for the true engines.
+// measuredSpeeds returns the decode speeds that kvca bench would print for the actual engines.
 func (d *draw) measuredSpeeds() Engines {
 	speeds := BatchSpeeds{{Requests: 1}, {Requests: 4}, {Requests: 16}, {Requests: 64}}.on(&d.truth)
 	return Engines{DecodeSpeed: speeds[0].Speed, BatchSpeeds: speeds[1:]}
 }
 
-// planTally counts the plans of one kind of attention, from one kind of file.
+// planTally counts the outcomes of the plans for one kind of attention and one kind of file.
 type planTally struct {
 	plans, good, near, tooSmall int
-	// hybrids are the plans whose engines have linear attention or sliding windows. silent are the poor ones that don't name --attention.
+	// hybrids counts the plans whose engines have linear attention or sliding windows. silent
+	// counts the poor plans whose notes don't mention --attention.
 	hybrids, poor, silent int
 }
 
@@ -78,7 +79,8 @@ func (c *planTally) add(d *draw, p *Plan) {
 	}
 }
 
-// planDraws plans each draw from a file of half the fleet that it needs, and from one of twice that fleet.
+// planDraws plans each draw twice: from a recording on half the fleet that it needs, and from one
+// on twice that fleet.
 func planDraws(t *testing.T, attention engine.Attention, file func(*draw, int) *recording.Recording) (tally planTally) {
 	for seed := *firstDraw; seed < *firstDraw+*drawCount; seed++ {
 		d := newDraw(t, seed, attention)
@@ -133,7 +135,8 @@ func TestStudyPlansOfRandomDraws(t *testing.T) {
 	}
 }
 
-// A log of another proxy names neither its router nor its engines' layout. The user gives the size that vLLM logs.
+// Another proxy's log contains neither its routing policy nor its engines' cache layout. The user
+// gives the cache size that vLLM logs.
 func TestStudyPlansOfRandomDrawsAsLogs(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	for _, attention := range attentions {

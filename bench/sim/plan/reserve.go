@@ -6,15 +6,16 @@ import (
 	"strings"
 )
 
-// The share of a fleet to add.
+// These are the fractions of a fleet to add as spare capacity.
 const (
-	// reserveShare covers the 11 to 17 % by which the simulator overrated busy tiers although it charged for their loads.
+	// reserveShare covers the 11 to 17 % by which the simulator overrated fleets with busy CPU
+	// tiers when it included the cost of loads.
 	reserveShare = 0.2
-	// freeLoadsReserveShare covers the 35 to 40 % by which it overrated them without that.
+	// freeLoadsReserveShare covers the 35 to 40 % by which it overrated them without that cost.
 	freeLoadsReserveShare = 0.4
 )
 
-// nameReserve sets Reserve for a set-up that has been sized.
+// nameReserve sets Reserve for a setup that has been sized.
 //
 // Real fleets that rely on a busy CPU tier served less than their simulations: see make gpu-fleet.
 func (u *Setup) nameReserve() {
@@ -29,7 +30,7 @@ func (u *Setup) nameReserve() {
 	u.Reserve = int(math.Ceil(share * float64(size)))
 }
 
-// reserveSentences tells the user of the set-ups' reserves. It is nil if none has one.
+// reserveSentences returns the message about the setups' spare capacity, or nil if none needs any.
 func (p *Plan) reserveSentences() []string {
 	var reserves []string
 	for _, u := range p.Setups {

@@ -8,7 +8,7 @@ import (
 	"kvca/bench/sim"
 )
 
-// find returns the whole run on that many engines, nil if there was none.
+// find returns the complete run on that many engines, or nil if there was none.
 func (u *Setup) find(engines int) *Point { return pointOn(u.Curve, engines) }
 
 func pointOn(runs []Point, engines int) *Point {
@@ -20,7 +20,7 @@ func pointOn(runs []Point, engines int) *Point {
 
 func byEngines(a, b Point) int { return a.Engines - b.Engines }
 
-// on returns the whole run on that many engines, and makes it if there was none.
+// on returns the complete run on that many engines, and simulates it if there was none.
 func (u *Setup) on(engines int, s *simulator, w *sizing) Point {
 	if p := u.find(engines); p != nil {
 		return *p
@@ -42,12 +42,13 @@ func (u *Setup) add(whole Point) {
 	slices.SortFunc(u.Curve, byEngines)
 }
 
-// runs returns what the latest search knows, by ascending engines.
+// runs returns the complete runs and the latest search's stopped runs, sorted by fleet size.
 func (u *Setup) runs() []Point {
 	return slices.SortedFunc(slices.Values(slices.Concat(u.Curve, u.stopped)), byEngines)
 }
 
-// try adds a run for the search, unless it has that one. A run on the largest fleet is whole, since looser targets may follow from it.
+// try simulates a fleet size for the search, unless that has been done. A run on the largest fleet
+// is never stopped early, since relaxed targets may be derived from it.
 func (u *Setup) try(engines int, s *simulator, w *sizing) {
 	if engines == w.most {
 		u.on(engines, s, w)
@@ -62,11 +63,13 @@ func (u *Setup) try(engines int, s *simulator, w *sizing) {
 	}
 }
 
-// tierMargin is the share of a busy CPU tier that a fleet must be able to spare. An engine whose sessions outgrow its tier computes them
-// again and again, and chance decides how evenly sessions spread. So one run on nearly full tiers promises little.
+// tierMargin is the fraction of a busy CPU tier that a fleet must be able to spare. An engine whose
+// sessions outgrow its tier computes them again and again, and chance decides how evenly sessions
+// spread. So one run on nearly full tiers promises little.
 const tierMargin = 0.1
 
-// checkTierMargin repeats a run that relies on a busy tier without tierMargin of it. It reports whether the run needed that.
+// checkTierMargin repeats a run that relies on a busy CPU tier, with a tier that is smaller by
+// tierMargin. It reports whether it made a new run.
 func (u *Setup) checkTierMargin(engines int, s *simulator, w *sizing) (isNew bool) {
 	at := u.find(engines)
 	if at.TierHitRate < busyTierShare || at.withLessTier != nil {
@@ -78,7 +81,7 @@ func (u *Setup) checkTierMargin(engines int, s *simulator, w *sizing) (isNew boo
 	return true
 }
 
-// size sets Needed, or else Useful. Its searches begin with guess.
+// size sets Needed, or else Useful. Its searches start at a fleet of guess engines.
 func (u *Setup) size(guess int, s *simulator, w *sizing) {
 	defer s.progress.SetupsDone.Add(1)
 	switch {
@@ -96,8 +99,9 @@ func (u *Setup) size(guess int, s *simulator, w *sizing) {
 	}
 }
 
-// reachable returns targets that the largest fleet meets. It returns nil if the second half of that fleet's
-// engines gains much: still more engines may then meet the user's.
+// reachable returns relaxed targets that the largest fleet meets. It returns nil if the largest
+// fleet is much better than one of half its size, because still more engines may then meet the
+// user's targets.
 func (u *Setup) reachable(s *simulator, w *sizing) *Targets {
 	near := w.targets.near(u.on(w.most, s, w))
 	if !near.metBy(u.on(w.most/2, s, w)) {
@@ -106,11 +110,13 @@ func (u *Setup) reachable(s *simulator, w *sizing) *Targets {
 	return &near
 }
 
-// trustedSteps is how many steps of a search go by estimates alone. From then on every second one halves the range.
+// trustedSteps is how many steps of a search use interpolation alone. From then on, every second
+// step bisects the range.
 const trustedSteps = 6
 
-// fewest returns the least number of engines that meets some targets, 0 if none does. A run takes seconds, so each step tries
-// the fleet at which the runs so far expect the targets to be just met. If 8 engines score 0.77 and 64 score 1.14, that is 29.
+// fewest returns the smallest number of engines that meets the targets, or 0 if none does. A run
+// takes seconds, so each step interpolates between the runs so far to try the fleet that should
+// just meet the targets. If 8 engines score 0.77 and 64 score 1.14, it tries 29.
 func (u *Setup) fewest(guess int, t Targets, s *simulator, w *sizing) int {
 	if t != u.targets {
 		u.targets = t
@@ -144,7 +150,8 @@ func fleetWithin(engines float64, least, most int) int {
 	return int(math.Ceil(min(max(engines, float64(least)), float64(most))))
 }
 
-// bracket returns the smallest fleet that has met the search's targets, or 0, and the largest below it that has missed them.
+// bracket returns enough, the smallest fleet that has met the search's targets or 0, and tooFew,
+// the largest fleet below it that has missed them.
 func (u *Setup) bracket(w *sizing) (tooFew, enough int) {
 	tooFew = w.least - 1
 	for _, p := range u.runs() {
@@ -159,8 +166,9 @@ func (u *Setup) bracket(w *sizing) (tooFew, enough int) {
 	return tooFew, 0
 }
 
-// trySmallerFleets halves the largest fleet for as long as that gains, and reports whether one has met the targets. A smaller fleet
-// is better if each further engine has to compute the shared prompts again.
+// trySmallerFleets halves the largest fleet for as long as the score improves, and reports whether
+// one has met the targets. A smaller fleet is better if each further engine has to compute the
+// shared prompts again.
 func (u *Setup) trySmallerFleets(s *simulator, w *sizing) bool {
 	best := u.targets.score(u.on(w.most, s, w))
 	for engines := w.most / 2; engines >= w.least; engines /= 2 {
@@ -173,8 +181,8 @@ func (u *Setup) trySmallerFleets(s *simulator, w *sizing) bool {
 	return false
 }
 
-// guessFrom estimates the set-up's fleet from the runs of one that is sized: it is taken to be better or worse by the same factor on
-// all fleets. Both must have their Today.
+// guessFrom estimates the setup's fleet size from the runs of a setup that is already sized. It
+// assumes that their scores differ by the same factor at all sizes. Both must have their Today.
 func (u *Setup) guessFrom(sized *Setup, w *sizing) int {
 	t := cmp.Or(w.reachable, &w.targets)
 	level := t.score(sized.Today) / t.score(u.Today)
@@ -185,14 +193,15 @@ func (u *Setup) guessFrom(sized *Setup, w *sizing) int {
 	return fleetWithin(math.Round(fleet), w.least, w.most)
 }
 
-// sameScore is the share by which the scores of two set-ups may differ, and count as equal.
+// sameScore is the relative difference up to which the scores of two setups count as equal.
 const sameScore = 0.02
 
 // throughputSlack keeps the score of a fleet that serves everything finite.
 const throughputSlack = 0.02
 
-// score is 1 for a run that just meets the targets, and less for one that misses them. It is 0.5 at twice the TTFT, for example.
-// A run with a busy tier scores no more than it does with less of that tier.
+// score is 1 for a run that just meets the targets, and less for one that misses them. It is 0.5 at
+// twice the target TTFT, for example. A run with a busy CPU tier scores no more than the same run
+// with a smaller tier.
 func (t Targets) score(p Point) float64 {
 	score := min(t.TTFT/p.TTFTP90, (1-t.Throughput+throughputSlack)/(1-min(p.Throughput, 1)+throughputSlack))
 	if t.TPOT > 0 {
@@ -207,8 +216,9 @@ func (t Targets) score(p Point) float64 {
 	return score
 }
 
-// fleetAt estimates the fleet that has a score. It draws a line, over the logarithm of the engines, through the first run that reaches
-// the score and the one before, or else through the two runs at that end. ok is false unless the line rises.
+// fleetAt estimates the fleet size that reaches a score. It interpolates linearly in the logarithm
+// of the size, between the first run that reaches the score and the previous one, or extrapolates
+// from the two runs at the nearer end. ok is false unless the score rises with the size.
 func (t Targets) fleetAt(score float64, runs []Point) (engines float64, ok bool) {
 	if len(runs) < 2 {
 		return 0, false

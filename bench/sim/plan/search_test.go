@@ -11,7 +11,7 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-func TestSearchEndsAtAFleetThatMeetsWhereOneEngineFewerMisses(t *testing.T) {
+func TestSearchFindsTheSmallestSufficientFleet(t *testing.T) {
 	longtest.SkipIfShort(t)
 	p, w := sizeKVCA(t, agents(t))
 	s := &simulator{ctx: t.Context(), progress: new(Progress)}
@@ -25,7 +25,7 @@ func TestSearchEndsAtAFleetThatMeetsWhereOneEngineFewerMisses(t *testing.T) {
 	}
 }
 
-func TestARunStopsOnlyIfItsWholeWouldMissATarget(t *testing.T) {
+func TestRunStopsEarlyOnlyIfTheFullRunWouldMissATarget(t *testing.T) {
 	stopped := 0
 	for seed := range uint64(300) {
 		r := rand.New(rand.NewPCG(seed, 0))
@@ -53,7 +53,7 @@ func TestARunStopsOnlyIfItsWholeWouldMissATarget(t *testing.T) {
 	}
 }
 
-func TestKVCAsFleetIsToldBeforeOthersAreSized(t *testing.T) {
+func TestKVCAsFleetIsReportedBeforeOtherSetupsAreSized(t *testing.T) {
 	longtest.SkipIfShort(t)
 	progress := new(Progress)
 	var told string

@@ -22,14 +22,16 @@ type Setup struct {
 	Needed int `json:"engines_needed"`
 	// Useful is, if Needed is 0, the fleet beyond which more engines gain little. It is 0 if there is none.
 	Useful int `json:"engines_useful,omitempty"`
-	// Reserve is how many engines to add to either, if that fleet relies on a busy CPU tier.
+	// Reserve is the number of spare engines to add to Needed or Useful, if that fleet relies on a
+	// busy CPU tier.
 	Reserve int `json:"engines_reserve,omitempty"`
-	// Curve has the whole runs, by ascending engines.
+	// Curve has the complete runs, sorted by fleet size.
 	Curve []Point `json:"curve"`
 
 	config  sim.Config
 	targets Targets // of the latest search
-	// stopped are the runs of that search which had surely missed its targets before their end. Their figures are of the part played.
+	// stopped are the latest search's runs that were stopped early because they were certain to
+	// miss its targets. Their figures cover only the simulated part.
 	stopped []Point
 }
 
@@ -37,25 +39,28 @@ type Setup struct {
 type Point struct {
 	Engines int `json:"engines"`
 	Figures
-	// Throughput is the share of the recorded requests a second that the fleet serves, and Rate their number.
+	// Throughput is the fraction of the recorded request rate that the fleet serves, and Rate is
+	// the same in requests per second.
 	Throughput float64 `json:"throughput"`
 	Rate       float64 `json:"requests_per_s"`
 	// Misses lists the targets that it misses: throughput, TTFT or TPOT.
 	Misses []string `json:"misses,omitempty"`
 
-	// isStopped says that the run has ended early, since it had surely missed its targets. Its throughput is unknown, and given as 1.
+	// isStopped means that the run was stopped early because it was certain to miss its targets.
+	// Its throughput is unknown, and given as 1.
 	isStopped bool
 	// withLessTier is the same run with a slightly smaller CPU tier. It is nil unless a search has needed it.
 	withLessTier *Point
 }
 
-// What the set-ups try: a CPU tier in GPU caches, and a prompt's tokens in one step.
+// The setups try a CPU tier of cpuTier times the GPU cache, and prefill chunks of chunkTokens.
 const cpuTier, chunkTokens = 4, 2048
 
-// setups lists KVCA first. It leaves out what the fleet has already, or can't be simulated with.
+// setups returns the setups to compare, KVCA first. It omits features that the fleet already has,
+// or that can't be simulated for it.
 func setups(today sim.Config, o *Options) (list []Setup) {
 	today.Policy = "cost"
-	today.SessionWait = cmp.Or(today.SessionWait, router.AutoSessionWait) // a file can't tell 0 from an earlier release's default
+	today.SessionWait = cmp.Or(today.SessionWait, router.AutoSessionWait) // a recorded 0 may be an earlier release's default
 	add := func(name string, applies bool, change func(*sim.Config)) {
 		if cfg := today; applies {
 			change(&cfg)
@@ -98,7 +103,7 @@ func shortDuration(d time.Duration) string {
 	return strings.Replace(strings.Replace(d.String(), "m0s", "m", 1), "h0m", "h", 1)
 }
 
-// takeTiming gives the set-up other engines, and keeps its own size of prefill chunks.
+// takeTiming replaces the setup's profile, but keeps its own prefill chunk size.
 func (u *Setup) takeTiming(p engine.Profile) {
 	p.MaxChunkTokens = u.config.Profile.MaxChunkTokens
 	u.config.Profile = p

@@ -8,7 +8,7 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-func TestBatchSpeedsAreParsedOrRefused(t *testing.T) {
+func TestBatchSpeedsAreParsedOrRejected(t *testing.T) {
 	if list, err := ParseBatchSpeeds("16=61.2, 64x8000=4"); err != nil || list.String() != "16=61.2,64x8000=4.00" {
 		t.Errorf("got %v, error %v", list, err)
 	}

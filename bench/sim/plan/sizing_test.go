@@ -21,7 +21,8 @@ func openTable(t *testing.T, rows string) *recording.Recording {
 	return r
 }
 
-// steadyRows returns rows at a fixed rate, with random lengths of half to one and a half times these.
+// steadyRows returns rows at a fixed rate, with random lengths of half to one and a half times
+// input and output.
 func steadyRows(from, seconds, rate float64, input, output int) string {
 	random := rand.New(rand.NewPCG(1, 2))
 	var rows strings.Builder
@@ -31,7 +32,7 @@ func steadyRows(from, seconds, rate float64, input, output int) string {
 	return rows.String()
 }
 
-// sizeKVCA is the part of New that sizes the first set-up, on at most 32 engines of the 70b profile.
+// sizeKVCA is the part of New that sizes the first setup, on at most 32 engines of the 70b profile.
 func sizeKVCA(t *testing.T, r *recording.Recording) (*Plan, *sizing) { return sizeKVCANear(t, r, 0) }
 
 // sizeKVCANear is sizeKVCA with a guess at the result, which saves runs. 0 is no guess.
@@ -80,7 +81,7 @@ func TestStudyTheLengthOfALogDoesNotChangeThePlan(t *testing.T) {
 	}
 }
 
-func TestSlowerAnswersInAShortRunAreNoLowerRate(t *testing.T) {
+func TestSlowerResponsesInAShortRunDoNotLowerTheThroughput(t *testing.T) {
 	clients := []client{{requests: 1, pause: -1}}
 	if share := throughput(clients, timing{finish: 60}, timing{finish: 70}, 10*time.Minute); share < 0.96 {
 		t.Errorf("ending 10 s later, with answers of 30 s, serves %.2f", share)
@@ -90,8 +91,8 @@ func TestSlowerAnswersInAShortRunAreNoLowerRate(t *testing.T) {
 	}
 }
 
-// ongoingSessions is a recording of 100 agents that had begun before it, with 30,000 tokens each. Each has
-// three turns in it.
+// ongoingSessions returns a recording of 100 agents that started before the recording did and have
+// 30,000 tokens each. It has three turns of each agent.
 func ongoingSessions() *recording.Recording {
 	const agents, units = 100, 240
 	r := &recording.Recording{HasCachedTokens: true}
@@ -109,7 +110,7 @@ func ongoingSessions() *recording.Recording {
 	return r
 }
 
-func TestWhatWasCachedBeforeARecordingIsCachedInItsPlan(t *testing.T) {
+func TestPlanPrewarmsCachesWithWhatWasCachedBeforeTheRecording(t *testing.T) {
 	longtest.SkipIfShort(t)
 	p, w := sizeKVCA(t, ongoingSessions())
 	kvca := p.Setups[0]
@@ -125,7 +126,7 @@ func TestWhatWasCachedBeforeARecordingIsCachedInItsPlan(t *testing.T) {
 	}
 }
 
-func TestAPlanSaysWhereAFileIsTooShort(t *testing.T) {
+func TestPlanExplainsWhyAFileIsTooShort(t *testing.T) {
 	longtest.SkipIfShort(t)
 	warming := ongoingSessions()
 	for _, l := range warming.Lines[:100] {
@@ -144,7 +145,7 @@ func TestAPlanSaysWhereAFileIsTooShort(t *testing.T) {
 	}
 }
 
-func TestAnUnreachableTargetIsSaidBeforeTheSearch(t *testing.T) {
+func TestUnreachableTargetIsReportedBeforeTheSearch(t *testing.T) {
 	longtest.SkipIfShort(t)
 	r := openTable(t, steadyRows(0, 200, 1, 30_000, 10))
 	progress, runs := new(Progress), int64(0)
@@ -189,7 +190,7 @@ func TestATargetThatNeedsManyEnginesIsNotCalledUnreachable(t *testing.T) {
 	}
 }
 
-func TestAPlanNamesOneAnswerThatOutweighsAllOthers(t *testing.T) {
+func TestPlanWarnsOfOneResponseThatOutweighsAllOthers(t *testing.T) {
 	for _, c := range []struct {
 		name, rows, want string
 	}{

@@ -7,16 +7,16 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// edgeShare is the part of the answers at either end of a run whose time does not count. The fleet fills and
-// empties there, which takes as long in a short run as in a long one.
+// edgeShare is the fraction of the responses at either end of a run that its duration ignores. The
+// fleet fills and drains there, which takes as long in a short run as in a long one.
 const edgeShare = 0.1
 
 // timing is how long a fleet takes for a workload, in seconds.
 type timing struct {
-	// finish is the time from the end of the first answers to the end of the last, without the
-	// edges.
+	// finish is the time from the end of the first responses to the end of the last, ignoring
+	// edgeShare at each end.
 	finish float64
-	// turn is the mean time of the answers whose clients had waited for an earlier one.
+	// turn is the mean latency of the requests whose clients had waited for an earlier response.
 	turn float64
 }
 
@@ -27,17 +27,20 @@ func (all answers) timing() timing {
 	}
 }
 
-// demand is the timing that keeps up with the requests. If their own fleet fell behind, it is quicker than that fleet's.
+// demand returns the timing that keeps up with the arrivals. If the recorded fleet fell behind,
+// this is faster than that fleet's own timing.
 func (all answers) demand() timing {
 	t := all.timing()
 	t.finish = min(t.finish, all.quantile(1-edgeShare, arrival)-all.quantile(edgeShare, arrival))
 	return t
 }
 
-// client is one session, as far as its speed depends on the fleet.
+// client holds the properties of a session that determine how the fleet's latency affects its
+// request rate.
 type client struct {
 	requests int
-	// pause is the mean time between an answer and the next request, in seconds. It is -1 if none waits.
+	// pause is the mean time between a response and the next request, in seconds. It is -1 if no
+	// request waits for a response.
 	pause float64
 }
 
@@ -59,12 +62,13 @@ func clientsOf(t *trace.Trace) []client {
 	return clients
 }
 
-// throughput returns the share of the recorded requests a second that a fleet serves if it takes got in
-// place of want. A fleet falls short in two ways. Work piles up, and ends late. Or clients that wait for each
-// answer send less: a replay hides that, since it starts new sessions on time however slow the earlier ones are.
+// throughput returns the fraction of the recorded request rate that a fleet serves if its timing is
+// got instead of want. A fleet can fall short in two ways. Work can pile up and end late. Or
+// clients that wait for each response send fewer requests. A replay hides the second effect, since
+// it starts new sessions on time however slow the earlier ones are.
 //
-// Work that ends late counts against at least half the time to settle. In a shorter run, slower answers would
-// pass for a lower rate.
+// The delay of late work is measured relative to at least half the settling time. Otherwise, slower
+// responses in a short run would look like a lower rate.
 func throughput(clients []client, want, got timing, settle time.Duration) float64 {
 	var sent, requests float64
 	for _, c := range clients {

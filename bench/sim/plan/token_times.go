@@ -9,25 +9,27 @@ import (
 )
 
 const (
-	// maxTokenTimes bounds the answers that each growth is tried on.
+	// maxTokenTimes limits the number of responses that each growth is evaluated on.
 	maxTokenTimes = 2000
-	// minTokenTimes is how many answers it takes to show a growth.
+	// minTokenTimes is the number of responses that are needed to estimate a growth.
 	minTokenTimes = 60
-	// timeBlocks is into how many periods answers are cut, to see how much their pattern varies by chance.
+	// timeBlocks is the number of periods into which responses are split, to estimate how much
+	// their pattern varies by chance.
 	timeBlocks = 8
-	// edgeAnswers is how many answers at each end of a file show whether the engines were idle there.
+	// edgeAnswers is the number of responses at each end of a recording that are used to decide
+	// whether the engines were idle there.
 	edgeAnswers = 7
 )
 
-// tokenTime is one answer's time per output token, and what ran beside it.
+// tokenTime is one response's time per output token, and the work that ran concurrently.
 type tokenTime struct {
 	seconds float64
 	// from and to are the times of its first and last token, in seconds.
 	from, to float64
-	// fleetRequests is how many answers the whole fleet wrote meanwhile.
+	// fleetRequests is the mean number of responses that the whole fleet decoded meanwhile.
 	fleetRequests float64
-	// load and prefills describe its own engine. They mean nothing for a file that does not say
-	// which engine answered.
+	// load and prefills describe the response's own engine. They are meaningless if the recording
+	// does not say which engine served it.
 	engine   int
 	load     load
 	prefills prefills
@@ -36,9 +38,10 @@ type tokenTime struct {
 // tokenTimes are in the order of their requests' arrivals.
 type tokenTimes []tokenTime
 
-// tokenTimesOf leaves out short answers, whose times depend on luck more than on the load. A prompt takes so many steps.
+// tokenTimesOf returns the times per token. It omits short responses, whose times depend on chance
+// more than on the load. stepsPerPrompt is the number of steps that a prefill takes.
 func tokenTimesOf(all answers, stepsPerPrompt float64) (times tokenTimes) {
-	// An answer that was not streamed shows no time per token, but is load from its arrival on.
+	// A non-streaming response shows no time per token, but counts as load from its arrival on.
 	running := all.where(func(a sim.Answer) bool { return a.OutputTokens > 1 && end(a) > firstToken(a) })
 	meanOutput := all.mean(func(a sim.Answer) float64 { return float64(a.OutputTokens) })
 	ofFleet := meanLoads(running, func(sim.Answer) int { return 0 })
@@ -54,7 +57,7 @@ func tokenTimesOf(all answers, stepsPerPrompt float64) (times tokenTimes) {
 	return times
 }
 
-// meanLoads returns, for each answer, what its group decoded on average while it was written.
+// meanLoads returns, for each response, the mean load of its group while that response was decoded.
 func meanLoads(all answers, groupOf func(sim.Answer) int) []load {
 	type change struct {
 		at, sign float64
@@ -109,7 +112,8 @@ func (times tokenTimes) sortedSeconds() []float64 {
 	return sorted
 }
 
-// middle leaves out both ends of a file, where the engines may also have served requests that the file lacks.
+// middle drops both ends of a recording, where the engines may also have served requests that the
+// recording lacks.
 func (times tokenTimes) middle() tokenTimes {
 	const answersToFill = 2
 	var meanAnswer float64
@@ -120,8 +124,8 @@ func (times tokenTimes) middle() tokenTimes {
 	return slices.DeleteFunc(slices.Clone(times), func(t tokenTime) bool { return t.from < first || (t.from+t.to)/2 > last })
 }
 
-// hasIdleEnds reports whether the first and the last answers are among the fastest. The file then
-// has all that the engines did, as the file of a benchmark has, and its ends show light loads.
+// hasIdleEnds reports whether the first and the last responses are among the fastest. The recording
+// then contains all of the engines' work, as for a benchmark, and its ends show light loads.
 func (times tokenTimes) hasIdleEnds() bool {
 	byTime := slices.SortedFunc(slices.Values(times), func(a, b tokenTime) int { return cmp.Compare(a.from+a.to, b.from+b.to) })
 	fast := times.sortedSeconds()[len(times)/10]
@@ -142,19 +146,21 @@ func (times tokenTimes) withoutBlock(block int) tokenTimes {
 	return slices.Concat(times[:block*len(times)/timeBlocks], times[(block+1)*len(times)/timeBlocks:])
 }
 
-// The figures of a pattern. All but the last are logarithms, and only the first depends on the engines' speed.
+// These are the indexes of a pattern's figures. All but the last are logarithms, and only the first
+// depends on the engines' speed.
 const (
 	level         = iota // the mean time per token
 	fastestSpread        // the 15th percentile over the 2nd
 	fastSpread           // the median over the 15th percentile
 	slowSpread           // the 90th percentile over the median
-	loadSlope            // by how many percent tokens take longer if the fleet has 1 % more to write
+	loadSlope            // by how many percent tokens take longer if the fleet runs 1 % more requests
 	patternFigures
 )
 
-// pattern sums up how times per token vary. It needs no answer's engine, so a file shows it too. Its level is the logarithm of
-// their mean, and its spreads compare percentiles. Its last figure, loadSlope, says how the times rise with the requests in the
-// whole fleet.
+// pattern summarizes how times per token vary. It does not need to know which engine served a
+// response, so every recording shows it. Its level is the logarithm of the mean time, and its
+// spreads compare percentiles. Its last figure, loadSlope, says how the times rise with the
+// requests in the whole fleet.
 type pattern [patternFigures]float64
 
 func (times tokenTimes) pattern() pattern {

@@ -6,12 +6,13 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// workers make runs side by side, one on each core that they have. Each job gets a simulator of its own.
+// workers run simulations in parallel, one on each CPU core that they are given. Each job gets its
+// own simulator.
 type workers struct {
 	ctx      context.Context
 	progress *Progress
 	jobs     errgroup.Group
-	cores    chan struct{} // has an element for each idle one, and room for one more core
+	cores    chan struct{} // has an element for each idle core, and capacity for one more core
 }
 
 func newWorkers(ctx context.Context, progress *Progress, cores int) *workers {

@@ -14,19 +14,22 @@ import (
 // workload is a trace, and what the caches hold when it starts.
 type workload struct {
 	*trace.Trace
-	// cachedUnits has, for each session, how many units of its first prompt were computed before the start.
+	// cachedUnits has, for each session, how many units (of trace.UnitTokens) of its first prompt
+	// were computed before the start.
 	cachedUnits []int
-	// conversations names each session's conversation. A turn that waits for no answer is a session of its own.
+	// conversations has the conversation of each session. A turn that does not wait for a response
+	// is a separate session, so a conversation may have several.
 	conversations []conversation
 }
 
-// warmTime is how far into a recording a prompt may come, and still be put into the caches before it starts.
+// warmTime limits cache prewarming to the prompts that arrive within this time from the recording's
+// start.
 const warmTime = 5 * time.Minute
 
-// conversation tells one from all others of its workload.
+// conversation identifies a conversation within its workload.
 type conversation struct {
 	firstSession int    // in the recording
-	salt         uint64 // of a copy, and 1 for the original
+	salt         uint64 // distinguishes copies; 1 for the original
 }
 
 // byConversation returns the sessions of each conversation, in the order of their starts.
@@ -63,12 +66,13 @@ func Workload(r *recording.Recording, speed float64) *trace.Trace {
 	return workloadOf(r.Lines, speed).Trace
 }
 
-// workloadOf is Workload for lines. A turn waits for the answer before it, and then for as long as it did when it
-// was recorded. If that answer has no recorded end, the turn comes at its recorded time.
+// workloadOf is Workload for lines. A follow-up waits for the previous response, and then for its
+// recorded think time. If that response has no recorded end, the follow-up arrives at its recorded
+// time.
 func workloadOf(lines []*recording.Line, speed float64) workload {
 	type position struct {
 		session, request int
-		end              float64 // ms
+		end              float64 // in ms
 		hasEnd           bool
 	}
 	w, positions, origins := workload{Trace: new(trace.Trace)}, make(map[uint64]position, len(lines)), make(origins)
@@ -101,11 +105,13 @@ func workloadOf(lines []*recording.Line, speed float64) workload {
 	return w
 }
 
-// origins says of units whether they were computed before a recording began. Of those that were computed in it,
-// it has only the first of each prompt: a prompt that has a later one has that one too.
+// origins maps a unit ID to whether the unit was computed before the recording began. Of the units
+// that were computed during the recording, it stores only the first of each prompt, because a
+// prompt that has a later unit has that first one too.
 type origins map[uint64]bool
 
-// cachedBefore takes the next prompt, and returns how many of its cached units no earlier prompt has computed.
+// cachedBefore processes the next prompt, and returns how many of its leading cached units were
+// computed before the recording began.
 func (before origins) cachedBefore(names []uint64, cached int) int {
 	for i, name := range names {
 		old, known := before[name]
@@ -133,15 +139,16 @@ func (w workload) cachedNames(session int) []uint64 {
 	return w.Sessions[session].Requests[0].Names[:w.cachedUnits[session]]
 }
 
-// withWarmUp returns the trace behind a stage that fills the caches, and the number of that stage's requests.
-// They all come at once, so that the router spreads them.
+// withWarmUp returns the trace with a preceding stage that fills the caches, and the number of
+// requests in that stage. They all arrive at once, so that the router spreads them.
 func (w workload) withWarmUp() (t *trace.Trace, requests int) {
 	t = new(trace.Trace)
 	sent := make(map[uint64]bool)
 	for i := range w.Sessions {
 		if names := w.cachedNames(i); len(names) > 0 && !sent[names[len(names)-1]] {
 			sent[names[len(names)-1]] = true
-			// Units are rounded to the nearest, so a hybrid's block may end up to half a unit behind them.
+			// Lengths are rounded to the nearest unit, so a hybrid model's block may end up to half
+			// a unit after the last one.
 			r := trace.Request{After: -1, PromptTokens: len(names)*trace.UnitTokens + trace.UnitTokens/2, OutputTokens: 1, Names: names}
 			t.Sessions = append(t.Sessions, trace.Session{Requests: []trace.Request{r}})
 		}
@@ -154,8 +161,9 @@ func (w workload) withWarmUp() (t *trace.Trace, requests int) {
 	return t, len(sent)
 }
 
-// request turns a recorded line into a request of the trace, which waits for no other (After is -1). It rounds the prompt to whole units,
-// and the one token that engines always compute. A line that is PromptOnly has no names for its answer, and keeps its lengths.
+// request converts a recorded line into a trace request that waits for no other (After is -1). It
+// rounds the prompt to whole units, plus the one token that engines always compute. A PromptOnly
+// line has no unit IDs for its response, and keeps its exact lengths.
 func request(l *recording.Line, answers *answerRounding) trace.Request {
 	names, units := l.Names(), recording.Units(l.Input)
 	for i, id := range names {
@@ -168,7 +176,7 @@ func request(l *recording.Line, answers *answerRounding) trace.Request {
 		After: -1, PromptTokens: units*trace.UnitTokens + 1, OutputTokens: l.Output, FollowUp: l.FollowUp,
 		Names: names[:units:units], Answer: names[units:],
 	}
-	if l.Duration > 0 { // else its turns are not one session, and the simulator must know them by their opening
+	if l.Duration > 0 { // otherwise each turn is a separate session, and the simulator must link them by their prefix
 		r.Marks = []trace.Mark{}
 	}
 	if l.Output >= trace.UnitTokens/4 {
@@ -180,17 +188,18 @@ func request(l *recording.Line, answers *answerRounding) trace.Request {
 	return r
 }
 
-// answerRounding gives answers the length of their units, since simulated engines cache only whole ones. That keeps the
-// mean length unless the prompts are all about as long. So an answer keeps its own length where the sum would drift.
+// answerRounding rounds response lengths to whole units, since simulated engines cache only whole
+// units. That preserves the mean length unless all prompts have about the same length. So a
+// response keeps its exact length whenever rounding would make the total drift.
 type answerRounding struct{ recorded, played int } // tokens so far
 
-// The played tokens stay within maxDriftTokens plus maxDriftShare of the recorded ones.
+// The replayed tokens stay within maxDriftTokens plus maxDriftShare of the recorded ones.
 const (
 	maxDriftTokens = 2 * trace.UnitTokens
 	maxDriftShare  = 0.03
 )
 
-// round returns the tokens to play for an answer that has so many tokens and units.
+// round returns the length to replay for a response with the given tokens and units.
 func (a *answerRounding) round(tokens, units int) int {
 	a.recorded += tokens
 	played := max(units*trace.UnitTokens, 1)
@@ -201,25 +210,26 @@ func (a *answerRounding) round(tokens, units int) int {
 	return played
 }
 
-// scramble spreads consecutive ids as hashes are spread. 0 stays 0.
+// scramble mixes consecutive IDs so that they are distributed like hashes. 0 stays 0.
 func scramble(id uint64) uint64 {
 	id *= 0x9e3779b97f4a7c15
 	return id ^ id>>32
 }
 
-// commonSessions is how many conversations must have a prefix for it to count as one that lasts, as a system
-// prompt does. In a file that links no turns, each turn is one.
+// commonSessions is how many conversations must share a prefix for it to count as long-lived, like
+// a system prompt. In a file that does not link turns, each turn is a conversation.
 const commonSessions = 10
 
-// sessionCopy is a session with its entries of workload.
+// sessionCopy is a session together with its entries in workload's other slices.
 type sessionCopy struct {
 	trace.Session
 	cachedUnits  int
 	conversation conversation
 }
 
-// copyOf returns a session that starts later. Unless salt is 1, its units have other names, but for the kept ones. A copy
-// multiplies the names of its units by a salt, so that it shares no cache with the original.
+// copyOf returns a copy of a session that starts later by the given duration. It multiplies the
+// unit IDs, except those in kept, by the salt, so that the copy shares no cache with the original.
+// A salt of 1 changes nothing.
 func (w workload) copyOf(session int, later time.Duration, salt uint64, kept map[uint64]bool) sessionCopy {
 	c := sessionCopy{w.Sessions[session], len(w.cachedNames(session)), w.conversationOf(session)}
 	c.conversation.salt *= salt
@@ -241,13 +251,14 @@ func workloadOfCopies(copies []sessionCopy) workload {
 	return w
 }
 
-// multiply returns the workload of factor times as many users. Added conversations have their own prompts,
-// but for the shared units. Each starts up to spread after its original.
+// multiply returns the workload of factor times as many users. Added conversations have their own
+// prompts, except for the shared units. Each starts up to spread after its original.
 func (w workload) multiply(factor float64, spread time.Duration, shared map[uint64]bool) workload {
 	random := rand.New(rand.NewPCG(1, 1))
 	var copies []sessionCopy
 	for i, sessions := range w.byConversation() {
-		// A factor of 1.5 gives the conversations two copies and one in turn. The copy 0 is the original, with the salt 1.
+		// With a factor of 1.5, conversations alternately get two copies and one. Copy 0 is the
+		// original, with the salt 1.
 		for number := range uint64(math.Ceil(float64(i+1)*factor) - math.Ceil(float64(i)*factor)) {
 			var later time.Duration
 			if number > 0 {
@@ -265,8 +276,9 @@ func (w workload) multiply(factor float64, spread time.Duration, shared map[uint
 	return more
 }
 
-// repeat returns the workload so many times in a row, one each period. Each round computes what the first does:
-// only common prefixes, and those that were cached before the start, keep their names.
+// repeat repeats the workload for the given number of rounds, one per period. Each round has as
+// much to compute as the first: only common prefixes, and those that were cached before the start,
+// keep their unit IDs.
 func (w workload) repeat(rounds int, period time.Duration) workload {
 	kept := w.sharedNames(commonSessions)
 	for i := range w.Sessions {
@@ -283,7 +295,8 @@ func (w workload) repeat(rounds int, period time.Duration) workload {
 	return workloadOfCopies(copies)
 }
 
-// sharedNames returns the units that at least so many conversations have.
+// sharedNames returns the IDs of the units that occur in at least the given number of
+// conversations.
 func (w workload) sharedNames(conversations int) map[uint64]bool {
 	var all, own []uint64
 	for _, sessions := range w.byConversation() {
@@ -306,7 +319,7 @@ func (w workload) sharedNames(conversations int) map[uint64]bool {
 	return shared
 }
 
-// renamed copies requests, and multiplies each name that is not shared by an odd salt.
+// renamed copies requests, and multiplies each unit ID that is not shared by an odd salt.
 func renamed(requests []trace.Request, salt uint64, shared map[uint64]bool) []trace.Request {
 	requests = slices.Clone(requests)
 	for i := range requests {

@@ -9,7 +9,7 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-func TestPlayedAnswersAreAsLongAsTheRecordedOnes(t *testing.T) {
+func TestReplayedResponsesKeepTheRecordedMeanLength(t *testing.T) {
 	const requests, output = 300, 50
 	for name, input := range map[string]func(i int) int{
 		"all end within a unit": func(int) int { return 751 },
@@ -32,9 +32,9 @@ func TestPlayedAnswersAreAsLongAsTheRecordedOnes(t *testing.T) {
 	}
 }
 
-func TestCopiesKeepAConversationWholeAndItsTextItsOwn(t *testing.T) {
+func TestCopiedConversationsKeepAllTurnsAndGetTheirOwnText(t *testing.T) {
 	const conversations, turns = 9, 12
-	var lines []*recording.Line // no answer has an end, so each turn is played as a session
+	var lines []*recording.Line // no response has an end time, so each turn is replayed as a separate session
 	for i := range uint64(conversations * turns) {
 		turn := i % turns
 		l := &recording.Line{ID: i + 1, Timestamp: int64(1000 * i), Input: int(turn+1) * trace.UnitTokens, Output: 1}
@@ -47,7 +47,7 @@ func TestCopiesKeepAConversationWholeAndItsTextItsOwn(t *testing.T) {
 	w := workloadOf(lines, 1)
 	times := func(factor float64) workload { return w.multiply(factor, time.Minute, w.sharedNames(2)) }
 	for want, copies := range map[int]workload{3: times(0.3), 27: times(3), 18: w.repeat(2, time.Hour), 36: times(2).repeat(2, time.Hour)} {
-		played := make(map[uint64]int) // turns, by the first unit
+		played := make(map[uint64]int) // turns per conversation, keyed by the first unit
 		for _, s := range copies.Sessions {
 			names := s.Requests[0].Names
 			played[names[0]]++
