@@ -24,12 +24,13 @@ type accessLog struct {
 	policy string // of the latest request
 }
 
-// textMember matches a member of the text format.
+// textMember matches a key=value field of the text format.
 var textMember = regexp.MustCompile(`(\w+)=("(?:[^"\\]|\\.)*"|\S*)`)
 
 func (f *accessLog) parse(line []byte, e *entry) (keep bool, err error) {
 	members, err := accessMembers(line)
-	// Each line of the access log has the member "kept". The node's other log may be mixed in, and lacks it.
+	// Each line of the access log has the field "kept". Lines of the node's general log may be
+	// mixed in, and lack it.
 	if err != nil || !members.has("kept") {
 		return false, skipError{reason: "not a line of the access log", cause: err, noLoad: err == nil}
 	}
@@ -60,7 +61,7 @@ func accessMembers(line []byte) (members object, err error) {
 	return members, nil
 }
 
-// maxAccessMembers is more than a line of the access log has.
+// maxAccessMembers is an upper bound for the number of fields in a line of the access log.
 const maxAccessMembers = 100
 
 func (f *accessLog) readTimes(line object, e *entry) (err error) {
@@ -98,7 +99,7 @@ func readAccessTokens(line object, e *entry) error {
 		e.Estimated = true
 		e.Cached = e.Input * number("matched_blocks") / max(number("chain_blocks"), 1)
 	}
-	if end := line.text("end"); end == observe.EndAborted || end == observe.EndBroken { // the count is of a part of the answer
+	if end := line.text("end"); end == observe.EndAborted || end == observe.EndBroken { // the count covers only part of the response
 		e.Output = -1
 	}
 	if e.Output < 0 && e.Unanswered == "" {

@@ -13,7 +13,7 @@ import (
 	"kvca/internal/quantile"
 )
 
-// Caveats are a few words that stand beside a plan's numbers. A warning explains each.
+// Caveats are short labels that are printed next to a plan's numbers. A warning explains each.
 const (
 	CaveatCoarseTimes = "coarse times"
 	CaveatTimeUnit    = "unit of time assumed"
@@ -26,9 +26,9 @@ const (
 const (
 	// hitTolerance is by how much the file's hit rate may exceed the share of the prompts that repeat.
 	hitTolerance = 0.1
-	// minJudged is how many requests a file needs for its hit rate or its durations to be judged.
+	// minJudged is how many requests a file needs for its hit rate or its durations to be checked.
 	minJudged = 40
-	// maxMissingShare is the part of a file's requests that may be left out without a caveat.
+	// maxMissingShare is the fraction of a file's requests that may be left out without a caveat.
 	maxMissingShare = 0.03
 )
 
@@ -38,9 +38,10 @@ func (r *Recording) caveat(applies bool, caveat string) {
 	}
 }
 
-// complete makes the recording's lines of a reader's entries, which ascend by time. Every format passes through it. It
-// compares what would be played with what the file itself shows, and corrects it or warns. kvca record has taken
-// its ids, times and prefixes from the requests themselves, so its files need no correction.
+// complete turns a reader's entries, which are sorted by time, into the recording's lines. It is
+// used for every format. It checks the traffic that would be replayed against the file's other
+// data, and corrects it or warns. Files of kvca record need no correction, because their IDs, times
+// and prefixes come from the requests themselves.
 func (r *Recording) complete(entries []*entry, f format, seed uint64) error {
 	_, exact := f.(*recorded)
 	if !exact {
@@ -59,7 +60,7 @@ func (r *Recording) complete(entries []*entry, f format, seed uint64) error {
 	return nil
 }
 
-// checkMissing warns if the file has skipped or lost many requests, beside those that were read.
+// checkMissing warns if many requests were skipped or lost, relative to those that were read.
 func (r *Recording) checkMissing(missing, read int) {
 	share := float64(missing) / float64(missing+read)
 	many := missing > 1 && share > maxMissingShare
@@ -67,8 +68,8 @@ func (r *Recording) checkMissing(missing, read int) {
 	r.caveat(many, CaveatMissing)
 }
 
-// checkCachedTokens makes the prompts share as much as the engines found cached. They share less where a log has cut
-// or changed its texts.
+// checkCachedTokens makes the prompts share as many tokens as the engines reported as cached. They
+// share fewer if a log has truncated or changed its texts.
 func (r *Recording) checkCachedTokens(entries []*entry) {
 	if !r.HasCachedTokens || len(entries) < minJudged {
 		return
@@ -91,8 +92,9 @@ func (r *Recording) checkCachedTokens(entries []*entry) {
 	r.caveat(true, CaveatUpperBound)
 }
 
-// hitRates returns the share of the prompt tokens that was cached, and the share that an earlier request has too. Both
-// are of the second half of the entries, since the first also hits what came before the file.
+// hitRates returns the fraction of the prompt tokens that was cached, and the fraction that repeats
+// an earlier request. Both cover only the second half of the entries, since the first half also
+// hits prompts from before the file.
 func hitRates(entries []*entry) (cached, repeated float64) {
 	var all float64
 	seen := make(map[uint64]uint64) // the longest run from each first id
@@ -112,11 +114,13 @@ func hitRates(entries []*entry) (cached, repeated float64) {
 }
 
 const (
-	// minOverlap is how many consecutive lines without ids must repeat earlier ones, to count as an overlap of files.
+	// minOverlap is how many consecutive lines without IDs must repeat earlier ones to count as an
+	// overlap of concatenated files. minOverlapOfOneTime applies if they all have the same
+	// timestamp.
 	minOverlap, minOverlapOfOneTime = 10, 100
 	// maxShift is by how many lines one copy may be out of order.
 	maxShift = 3
-	// maxEqualShare is the part of the requests that may equal another without a warning.
+	// maxEqualShare is the fraction of the requests that may equal another without a warning.
 	maxEqualShare = 0.02
 )
 
@@ -129,8 +133,8 @@ func (e *entry) setLoggedID(id string) {
 	}
 }
 
-// fingerprint is what two lines of the same time share if they are one request. An id alone would not do, since a
-// client may send the same one again.
+// fingerprint identifies duplicates among lines with the same timestamp. An ID alone is not enough,
+// since a client may send the same ID again.
 type fingerprint struct {
 	loggedID, prompt uint64
 	input, output    int
@@ -150,7 +154,7 @@ func (e *entry) fingerprint() fingerprint {
 	return f
 }
 
-// repeat is an entry that equals an earlier one, which is so many lines above it.
+// repeat is an entry that equals an earlier one, which is distance lines above it.
 type repeat struct {
 	*entry
 	distance int
@@ -175,8 +179,9 @@ func findRepeats(entries []*entry) (repeats []repeat) {
 	return repeats
 }
 
-// stretch returns how many of the first repeats lie equally far below their originals, and whether those are an
-// overlap. A table of equal or periodic rows has such stretches too, but they are near, or short and of one time.
+// stretch returns how many of the leading repeats have about the same distance from their
+// originals, and whether they look like overlapping files. A table of equal or periodic rows has
+// such stretches too, but their distance is small, or they are short and have a single timestamp.
 func stretch(repeats []repeat) (n int, overlap bool) {
 	first := repeats[0]
 	for n = 1; n < len(repeats); n++ {
@@ -188,8 +193,9 @@ func stretch(repeats []repeat) (n int, overlap bool) {
 	return n, far && (n >= minOverlapOfOneTime || n >= minOverlap && first.millis != repeats[n-1].millis)
 }
 
-// dropRepeats leaves out the lines that come twice where files overlap: those with the same id, and without ids
-// whole stretches. Single equal lines may be requests of their own, so they stay.
+// dropRepeats drops the lines that occur twice where concatenated files overlap: lines with the
+// same ID, and whole stretches of lines without IDs. Isolated equal lines may be separate requests,
+// so they stay.
 func (r *Recording) dropRepeats(entries []*entry) []*entry {
 	repeats := findRepeats(entries)
 	dropped := make(map[*entry]bool)
@@ -214,19 +220,22 @@ func (r *Recording) dropRepeats(entries []*entry) []*entry {
 }
 
 const (
-	// maxSpreadMillis is the step of Mooncake's published times. Up to it, a step hides no burst that matters.
+	// maxSpreadMillis is the resolution of Mooncake's published times. Up to this resolution,
+	// rounding hides no burst that matters.
 	maxSpreadMillis = 3000
-	// minStepMillis is the finest step of times that counts as rounding.
+	// minStepMillis is the finest time resolution that counts as rounding.
 	minStepMillis = 1000
-	// minDurationSteps is how many steps of the clock the median answer must last, for durations to be used.
+	// minDurationSteps is how many ticks of the file's clock the median response must last for
+	// durations to be used.
 	minDurationSteps = 2
-	// The median answer of any engine takes between these times for a token, in ms.
+	// The median time per token of any real engine lies between these bounds, in ms.
 	minTokenMillis, maxTokenMillis = 0.01, 5000
-	// A file shows a limit of its clients if limitShare of its requests arrive as the last of minLimit or more.
+	// A file shows a client-side concurrency limit if limitShare of its requests arrive at the peak
+	// concurrency, and that peak is at least minLimit.
 	limitShare, minLimit = 0.5, 4
 )
 
-// ties yields the entries that have the same time.
+// ties yields each group of entries with the same timestamp.
 func ties(entries []*entry) iter.Seq[[]*entry] {
 	return func(yield func([]*entry) bool) {
 		for rest := entries; len(rest) > 0; {
@@ -242,7 +251,8 @@ func ties(entries []*entry) iter.Seq[[]*entry] {
 	}
 }
 
-// checkTimes undoes the rounding of times. Played as they stand, they would have bursts that never were.
+// checkTimes undoes the rounding of timestamps, which would otherwise be replayed as bursts that
+// never happened.
 func (r *Recording) checkTimes(entries []*entry, seed uint64) {
 	step := timeStep(entries)
 	if step > 0 {
@@ -260,7 +270,8 @@ func (r *Recording) checkTimes(entries []*entry, seed uint64) {
 	r.caveat(coarse, CaveatCoarseTimes)
 }
 
-// timeStep returns the ms to which all times are rounded, 0 if they are finer than minStepMillis or don't show it.
+// timeStep returns the resolution in ms to which all times are rounded, or 0 if it is finer than
+// minStepMillis or can't be detected.
 func timeStep(entries []*entry) float64 {
 	var step, least int64
 	gaps := 0
@@ -283,9 +294,9 @@ func timeStep(entries []*entry) float64 {
 	return float64(step)
 }
 
-// spreadTies moves entries of the same time to random times within a width in ms, and before the
-// next time. They keep their order, which may be the order of a session's turns. It returns how
-// many it has moved.
+// spreadTies moves entries with the same timestamp to random times within width ms, and before the
+// next timestamp. They keep their order, which may be the order of a session's turns. It returns
+// how many it has moved.
 func spreadTies(entries []*entry, width float64, seed uint64) (moved int) {
 	random, end := rand.New(rand.NewPCG(seed, 1)), 0
 	for tied := range ties(entries) {
@@ -307,8 +318,8 @@ func spreadTies(entries []*entry, width float64, seed uint64) (moved int) {
 	return moved
 }
 
-// dropRoundedDurations forgets the times of answers that were taken with a clock of that step, in ms, and are too
-// short for it.
+// dropRoundedDurations discards response times that were measured with a clock resolution of step
+// ms, and are too short for that resolution.
 func (r *Recording) dropRoundedDurations(entries []*entry, step float64) {
 	exact := func(e *entry) bool {
 		return math.Mod(math.Round(e.Duration), step) != 0 || math.Mod(math.Round(e.TTFT), step) != 0
@@ -328,8 +339,8 @@ func (r *Recording) dropRoundedDurations(entries []*entry, step float64) {
 	r.warn(dropped, "the times of responses come in steps of %v, which is too coarse to show the engines' speeds", Millis(step))
 }
 
-// checkDurations forgets the times of answers that no engine can have had. A wrong clock makes the quickest answers
-// too slow as well, and the queue of an overload does not.
+// checkDurations discards response times that no engine can have had. A wrong clock makes even the
+// fastest responses too slow, whereas queueing in an overload does not.
 func (r *Recording) checkDurations(entries []*entry) {
 	timed := slices.DeleteFunc(slices.Clone(entries), func(e *entry) bool { return e.Duration == 0 || e.Output < 2 })
 	if len(timed) < minJudged {
@@ -349,19 +360,20 @@ func (r *Recording) checkDurations(entries []*entry) {
 	r.caveat(true, CaveatTimeUnit)
 }
 
-// checkConcurrency warns if a fixed number of requests ran at once. Their rate was then set by the fleet, and not
-// by the clients. Turns of conversations need no warning, since they are played as clients that wait.
+// checkConcurrency warns if a fixed number of requests ran at once. Their rate was then set by the
+// fleet, and not by the clients. Turns of conversations need no warning, since they are replayed in
+// a closed loop.
 func (r *Recording) checkConcurrency(entries []*entry) {
 	duration := func(e *entry) float64 { return e.Duration }
 	if len(entries) < MinRequests || quantile.Of(entries, 0.9, duration) <= 1.2*quantile.Of(entries, 0.1, duration) {
-		return // equal answers at a steady rate look the same
+		return // equal responses at a steady rate would look the same
 	}
 	ends := make([]float64, len(entries))
 	for i, e := range entries {
 		ends[i] = e.millis + e.Duration
 	}
 	slices.Sort(ends)
-	arrivals := make(map[int]int) // by how many requests ran with them
+	arrivals := make(map[int]int) // by the concurrency at their arrival
 	ended, most := 0, 0
 	for i, e := range entries {
 		for ended < i && ends[ended] <= e.millis {

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// numbered returns the lines that a function makes of the numbers from one to before another.
+// numbered returns the lines that a function generates for the numbers in [from, to).
 func numbered(from, to int, line func(i int) string) string {
 	var text strings.Builder
 	for i := from; i < to; i++ {
@@ -22,7 +22,7 @@ func timedLine(start, firstToken, end float64) string {
 		midnight+start, midnight+firstToken, midnight+end)
 }
 
-func TestRepeatedLinesCountOnceWhereTheFileProvesThem(t *testing.T) {
+func TestDuplicateLinesAreDroppedOnlyIfTheyAreCertain(t *testing.T) {
 	row := func(i int) string { return fmt.Sprintf("%d,%d,10", midnight+i/2, 500+i) }
 	withID := func(i int) string { return fmt.Sprintf("%s,r%d", row(i), i) }
 	const idHeader = "timestamp,input_tokens,output_tokens,request_id\n"
@@ -57,14 +57,14 @@ func TestTimesInMinutesAreSpreadOverTheirMinute(t *testing.T) {
 	wantWarnings(t, r, "steps of 1m0s")
 }
 
-func TestExactBurstsOfALogStay(t *testing.T) {
+func TestBurstsWithExactTimesAreNotSpread(t *testing.T) {
 	r := mustRead(t, numbered(0, 8, func(i int) string { at := []float64{0, 7.3}[i/4]; return timedLine(at, at+0.1, at+2+float64(i)) }), Options{})
 	if r.Lines[3].Timestamp != 0 || r.Lines[7].Timestamp != 7300 {
 		t.Errorf("the bursts end at %d and %d ms", r.Lines[3].Timestamp, r.Lines[7].Timestamp)
 	}
 }
 
-func TestTimesOfAnswersThatCannotBeTrueAreNotUsed(t *testing.T) {
+func TestImpossibleResponseTimesAreDiscarded(t *testing.T) {
 	for says, line := range map[string]func(i int) string{
 		"too coarse":           func(i int) string { return timedLine(float64(i/20*60), float64(i/20*60), float64((i+1)/20*60)) },
 		"which no engine does": func(i int) string { return timedLine(0.7*float64(i), 0.7*float64(i)+hour, 0.7*float64(i)+hour+2) },
@@ -77,7 +77,7 @@ func TestTimesOfAnswersThatCannotBeTrueAreNotUsed(t *testing.T) {
 	}
 }
 
-func TestUnitOfTimeIsNotAssumedInSilence(t *testing.T) {
+func TestAssumedTimeUnitGetsAWarning(t *testing.T) {
 	for name, c := range map[string]struct {
 		text    string
 		unit    time.Duration
@@ -96,7 +96,7 @@ func TestUnitOfTimeIsNotAssumedInSilence(t *testing.T) {
 	}
 }
 
-func TestFixedNumberOfClientsIsNamed(t *testing.T) {
+func TestFixedConcurrencyGetsAWarning(t *testing.T) {
 	var free [8]float64
 	closed := numbered(0, 400, func(i int) string {
 		client := slices.Index(free[:], slices.Min(free[:]))
@@ -111,7 +111,7 @@ func TestFixedNumberOfClientsIsNamed(t *testing.T) {
 	}
 }
 
-func TestCutPromptsKeepTheHitsThatTheEnginesHad(t *testing.T) {
+func TestTruncatedPromptsKeepTheRecordedHits(t *testing.T) {
 	for says, kept := range map[string]string{
 		"are truncated or missing":    strings.Repeat("a", 2048),
 		"45 of 50 requests":           strings.Repeat("a", 9000) + "... (litellm_truncated skipped 9 chars)",
@@ -131,7 +131,7 @@ func TestCutPromptsKeepTheHitsThatTheEnginesHad(t *testing.T) {
 	}
 }
 
-func TestLongWaitsOfAnOverloadAreNoErrorOfTheClock(t *testing.T) {
+func TestLongQueueTimesAreNotMistakenForAClockError(t *testing.T) {
 	r := mustRead(t, numbered(0, 400, func(i int) string { return timedLine(0.7*float64(i), 5*float64(i)+1, 5*float64(i)+3) }), Options{})
 	if last := r.Lines[399]; last.TTFT < 1_700_000 {
 		t.Errorf("the last first token took %v ms", last.TTFT)

@@ -12,27 +12,31 @@ import (
 
 // clock turns the times of one file into milliseconds. Times from dates count from 1970.
 type clock struct {
-	// given is the user's unit of numbers, and usual the format's; 0 for none. Times since 1970 need neither.
+	// given is the user's unit for numeric times, and usual is the format's default unit; 0 for
+	// none. Unix timestamps need neither.
 	given, usual time.Duration
 
-	form  string  // of the first time, in words; all others must have it too
+	form  string  // the first time's form, in words; all other times must have the same form
 	first float64 // ms
-	// fraction is the first line with a fraction of the usual unit, 0 for none.
+	// fraction is the number of the first line whose time is not a whole number of the usual unit,
+	// or 0.
 	fraction int
-	// sinceEpoch is the unit in which a time would count from 1970, if that is not the given one.
+	// sinceEpoch is the unit in which the times would be Unix timestamps, if that is not the given
+	// unit.
 	sinceEpoch time.Duration
 }
 
 // maxSpanMillis bounds the distance of a time from the file's first one: three years.
 const maxSpanMillis = 1e11
 
-// Times since 1970 are recognized if they lie between 2001 and 2096.
+// Unix timestamps are recognized if they lie between 2001 and 2096.
 const firstEpochSecond, lastEpochSecond = 1e9, 4e9
 
-// dateLayouts are the forms of a date and time, once a space stands between them. Each may have a fraction.
+// dateLayouts are the accepted date formats, after the "T" has been replaced with a space. Each may
+// have fractional seconds.
 var dateLayouts = []string{time.DateTime, time.DateTime + "Z07:00", time.DateTime + "Z0700", time.DateTime + "Z07", time.DateTime + " Z07:00", time.DateTime + " Z0700", time.DateTime + " UTC"}
 
-// toMinutes is the form of a date and time that a spreadsheet has cut.
+// toMinutes is the format of a date and time whose seconds a spreadsheet has dropped.
 const toMinutes = "2006-01-02 15:04"
 
 // decimalComma matches a number whose comma can't separate thousands.
@@ -46,7 +50,7 @@ func (c *clock) checkGivenUnit(r *Recording) {
 
 func unitName(unit time.Duration) string { return strings.TrimPrefix(unit.String(), "1") }
 
-// millis reads a time in the line of that number.
+// millis parses a time from the line with that number.
 func (c *clock) millis(value string, number int) (float64, error) {
 	ms, form, err := c.parse(strings.TrimSpace(value), number)
 	if err != nil {
@@ -95,7 +99,8 @@ func (c *clock) parse(value string, number int) (ms float64, form string, err er
 	return n * float64(unit) / float64(time.Millisecond), form + unitName(unit), nil
 }
 
-// epochUnit returns the unit in which a number is a time since 1970, 0 for none.
+// epochUnit returns the unit in which a number is a plausible Unix timestamp, or 0 if there is
+// none.
 func epochUnit(n float64) time.Duration {
 	for _, unit := range []time.Duration{time.Second, time.Millisecond, time.Microsecond, time.Nanosecond} {
 		if seconds := n * unit.Seconds(); seconds >= firstEpochSecond && seconds < lastEpochSecond {
@@ -126,15 +131,16 @@ func parseDate(value string) (ms float64, form string, err error) {
 	return 0, "", errors.New("can't be read: want a number, or a date and time such as 2026-01-31 09:30:00.250")
 }
 
-// Moment is a time in a file: a date, or a time after the file's first request. The zero value is none.
+// Moment is a time in a file: a date, or a time after the file's first request. The zero value
+// means unset.
 type Moment struct {
 	text   string
 	millis float64
 	isDate bool
 }
 
-// ParseMoment reads a duration such as 11h30m, or a date and time, which is in UTC unless it has a zone.
-// An empty text is no moment.
+// ParseMoment reads a duration such as 11h30m, or a date and time, which is in UTC unless it has a
+// zone. An empty text gives the zero value.
 func ParseMoment(text string) (Moment, error) {
 	if text == "" {
 		return Moment{}, nil
@@ -152,7 +158,8 @@ func ParseMoment(text string) (Moment, error) {
 	return Moment{}, fmt.Errorf("%.40q: want a time after the file's first request, such as 11h30m, or a date and time, such as 2026-01-31T11:30", text)
 }
 
-// in returns the moment in ms on the clock of a file whose first request came at start, or else none.
+// in returns the moment in ms on the clock of a file whose first request came at start. It returns
+// none if the moment is unset.
 func (m Moment) in(start, none float64) (float64, error) {
 	switch {
 	case m.text == "":
@@ -168,7 +175,8 @@ func (m Moment) in(start, none float64) (float64, error) {
 // isDate reports whether a file's time, in ms, counts from 1970.
 func isDate(ms float64) bool { return epochUnit(ms) == time.Millisecond }
 
-// formatMoments writes the whole seconds that enclose two times of a file, as ParseMoment reads them.
+// formatMoments formats two times of a file, rounded outward to whole seconds, in the syntax of
+// ParseMoment.
 func formatMoments(start, first, last float64) (from, to string) {
 	format := func(second float64) string { return time.Unix(int64(second), 0).UTC().Format("2006-01-02T15:04:05") }
 	if !isDate(start) {

@@ -9,20 +9,21 @@ import (
 	"kvca/state/ring"
 )
 
-// entry is a line while its file is read. In the Line, Input and Output are the tokens of the
-// prompt and the answer, and Units names the units of both together, or with PromptOnly the units
-// of the prompt. HashIDs are the hashes of the prompt's blocks in a Mooncake trace, and
-// prompt.Chain is the same for a request body.
+// entry is a line while its file is being read. In the Line, Input and Output are the tokens of the
+// prompt and the response, and Units has the unit IDs of both together, or only of the prompt with
+// PromptOnly. HashIDs are the hashes of the prompt's blocks in a Mooncake trace, and prompt.Chain
+// is the same for a request body.
 type entry struct {
 	Line
-	number int          // in the file
-	millis float64      // the arrival, as the file counts
-	prompt *tap.Request // of a request body
-	// hashed says that its units were named by the text of its prompt.
+	number int          // the line number in the file
+	millis float64      // the arrival, on the file's clock
+	prompt *tap.Request // set if the line has a request body
+	// hashed means that the unit IDs were derived from the prompt's text.
 	hashed bool
 	// loggedID is a hash of the id that the file gives it, 0 for none.
 	loggedID uint64
-	// group has the requests that may continue each other: a table's session, or an access log's backend.
+	// group is shared by requests that may continue each other: a table's session, or an access
+	// log's backend.
 	group string
 	// remark says what is assumed for this line, "" for nothing. It is one of a few fixed texts.
 	remark string
@@ -49,8 +50,8 @@ func (e *entry) inputTokens() int {
 	return e.Input
 }
 
-// nameAfter gives an entry an ID and its units: for its first tokens the units of a prefix, and
-// then its own.
+// nameAfter assigns an entry's ID and unit IDs. Its first sharedTokens get the IDs of prefix, and
+// the rest get new ones.
 func (e *entry) nameAfter(prefix []Run, sharedTokens int) {
 	e.ID = cmp.Or(e.ID, uint64(e.number))
 	e.Units, _ = SplitRuns(prefix[:min(len(prefix), maxSharedRuns)], uint64(Units(sharedTokens)))
@@ -61,8 +62,8 @@ func (e *entry) nameAfter(prefix []Run, sharedTokens int) {
 	e.Units = append(e.Units, Run{ring.Mix(e.ID), own})
 }
 
-// nameAfterSystemPrompt begins an entry with a made-up prefix of so many tokens. That is named by its length alone, so all requests with
-// that many cached tokens share it.
+// nameAfterSystemPrompt gives an entry a synthetic prefix of the given length. The prefix's IDs
+// depend only on its length, so all requests with that many cached tokens share it.
 func (e *entry) nameAfterSystemPrompt(tokens int) {
 	e.nameAfter([]Run{{ring.Mix(^uint64(tokens)), uint64(Units(tokens))}}, tokens)
 }
@@ -76,10 +77,12 @@ func (e *entry) shareNothing() {
 // prefixEntries is the size of a recentPrefixes: 4 MiB, for a quarter of a billion of Mooncake's tokens.
 const prefixEntries = 1 << 19
 
-// recentPrefixes has the hashes of the latest prompts' blocks. A new one replaces the one at its position.
+// recentPrefixes is a direct-mapped cache of the block hashes of recent prompts. A new hash
+// replaces the one in its slot.
 type recentPrefixes []uint64
 
-// setRepeated estimates how many of the entry's prompt tokens a recent prompt began with, as its Repeated, and remembers its prompt.
+// setRepeated sets e.Repeated to an estimate of the leading tokens that the entry shares with a
+// recent prompt, and remembers the entry's prompt.
 func (seen *recentPrefixes) setRepeated(e *entry) {
 	hashes := e.HashIDs
 	if e.prompt != nil {

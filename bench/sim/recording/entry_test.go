@@ -9,7 +9,7 @@ import (
 	"kvca/state/cbr"
 )
 
-// One of the lengths lets the first prompt end where a block does.
+// One of the lengths makes the first prompt end on a block boundary.
 func TestAChatIsContinuedOnlyByItsOwnTurnsAtAnyLength(t *testing.T) {
 	system := strings.Repeat("s", 3*bodyBlockBytes)
 	var hasher bodyHasher

@@ -11,8 +11,8 @@ import (
 	"strings"
 )
 
-// object is a JSON object whose members are decoded when they are asked for. Where a method takes several
-// names, the first that the object has counts, and null is as good as absent.
+// object is a JSON object whose fields are decoded on demand. A method that takes several names
+// uses the first one that is present, and treats null as absent.
 type object map[string]json.RawMessage
 
 func (o object) find(names ...string) (name string, value json.RawMessage) {
@@ -39,7 +39,8 @@ func (o object) text(names ...string) string {
 	return string(value)
 }
 
-// child returns a member that is an object, also if a string holds its JSON; nil for any other.
+// child returns a field that is an object, or a string that contains an object's JSON. It returns
+// nil for any other value.
 func (o object) child(names ...string) (child object) {
 	if json.Unmarshal([]byte(o.text(names...)), &child) != nil {
 		return nil
@@ -56,10 +57,12 @@ func (o object) tokens(names ...string) (int, error) {
 	return parseTokens(name, o.text(name))
 }
 
-// groupedDigits matches a whole number with separators of thousands. 1.000 might also be a one.
+// groupedDigits matches an integer with thousands separators. Such a number is ambiguous: 1.000
+// might also mean one.
 var groupedDigits = regexp.MustCompile(`^[1-9]\d{0,2}([,.' \x{a0}\x{202f}]\d{3})+$`)
 
-// errGroupedDigits stops a file. To skip such lines would leave out just the largest requests.
+// errGroupedDigits rejects the whole file, because skipping such lines would drop exactly the
+// largest requests.
 var errGroupedDigits = errors.New("want digits without a separator of thousands")
 
 // parseTokens reads a count of tokens. name is for the error.
@@ -79,7 +82,8 @@ func parseTokens(name, value string) (int, error) {
 	return int(f), nil
 }
 
-// The fields of a request in a table or in JSON lines. A table must have those before the model.
+// These are the fields of a request in a table or in JSON lines. Those before modelColumn are
+// required in a table.
 const (
 	timeColumn = iota
 	inputColumn
@@ -95,8 +99,9 @@ const (
 	columnCount
 )
 
-// spellings are the names of one field, the preferred one first. Tables may write them in any case, and with any
-// punctuation. A header with two of exclusive is refused as ambiguous; further ones count only without those.
+// spellings are the accepted names of one field, the preferred one first. Tables may write them in
+// any case, and with any punctuation. A header with two names from exclusive is rejected as
+// ambiguous. The names in further are used only if none from exclusive is present.
 type spellings struct{ exclusive, further []string }
 
 // fieldSpellings has the names of LiteLLM, Azure, BurstGPT and Vidur, and some common ones.

@@ -19,7 +19,7 @@ import (
 // the second pass if one is needed.
 type file struct {
 	options Options
-	// again is the file, nil if it is a pipe.
+	// again is the seekable file for the second pass, or nil for a pipe.
 	again    io.ReadSeeker
 	text     *text
 	format   format
@@ -27,14 +27,14 @@ type file struct {
 	prefixes recentPrefixes
 	remarks  remarks
 	damage   damage
-	unplayed int // skipped lines that may have been load
-	cutOff   int // the line, 0 for none
+	unplayed int // skipped lines that may have been real requests
+	cutOff   int // the line in which the file is truncated, or 0
 	// entries has all requests so far, until they take more than maxKept bytes. It is nil from then on.
 	entries        []*entry
 	bytes, maxKept int64
 }
 
-// Bounds of the memory of a file's requests, as entry.demand counts it.
+// These limit the memory for a file's requests, as entry.demand counts it.
 const (
 	// maxWholeBytes is for Options.Whole, and for a pipe, which can be read only once.
 	maxWholeBytes = 2 << 30
@@ -60,7 +60,7 @@ func (f *file) firstPass(line []byte) (err error) {
 	return err
 }
 
-// isCutOff reports whether the error of the latest line comes from the end of the file.
+// isCutOff reports whether the latest line's error is due to a truncated file.
 func (f *file) isCutOff(err error) bool {
 	var syntax *json.SyntaxError
 	var short shortRowError
@@ -80,13 +80,13 @@ func (f *file) parse(line []byte) (*entry, error) {
 	return e, nil
 }
 
-// add takes a line in the first pass, and reports whether to stop reading.
+// add processes a line in the first pass, and reports whether to stop reading.
 func (f *file) add(line []byte) (full bool, err error) {
 	o := &f.options
 	if o.Progress != nil {
 		o.Progress.Add(1)
 	}
-	number := f.text.number // a table's row may go on in further lines
+	number := f.text.number // a table's row may span further lines
 	e, err := f.parse(line)
 	if skip, ok := errors.AsType[skipError](err); ok && !f.isCutOff(err) {
 		f.remarks.add("skipped: "+skip.reason, number)
@@ -150,7 +150,7 @@ func (f *file) secondPass(p *part) (entries []*entry, err error) {
 	return entries, nil
 }
 
-// chooseModel sets the recording's model: the wanted one, or else the busiest.
+// chooseModel sets the recording's model: the requested one, or else the busiest.
 func (f *file) chooseModel(r *Recording) error {
 	models := f.survey.models
 	names := slices.Sorted(maps.Keys(models))
@@ -200,7 +200,7 @@ func (f *file) wantedEntries(r *Recording) (entries []*entry, err error) {
 	return entries, nil
 }
 
-// recording makes the recording of what the first pass has found.
+// recording builds the Recording from the results of the first pass.
 func (f *file) recording() (*Recording, error) {
 	r := &Recording{Warnings: f.damage.explain(f.remarks.sentences()), fileStart: f.survey.start}
 	r.warn(f.cutOff > 0, "the file is truncated in line %d: the lines before it are used", f.cutOff)
@@ -233,14 +233,16 @@ func (f *file) describeFleet(r *Recording, first *entry) {
 	r.warn(f.survey.lost > 0, "the recording lost %d requests, so the real load was higher", f.survey.lost)
 }
 
-// maxLeadingLines is how many titles, messages or damaged lines may stand above a header or the first request.
+// maxLeadingLines is how many titles, messages or damaged lines may precede a header or the first
+// request.
 const maxLeadingLines = 100
 
 // linePrefix is what kubectl logs, the journal or a container's runtime puts before a line of a log.
 const linePrefix = `[^{"\n]{0,256}\s`
 
 var (
-	// prefixed matches a line of JSON or of the access log behind a prefix, which is its first group.
+	// prefixed matches a JSON or access log line that follows a prefix. The prefix is its first
+	// group.
 	prefixed = regexp.MustCompile(`^(` + linePrefix + `)(?:\{\s*"|time=\S+ kept=)`)
 	// accessLine matches the start of a line of the access log, in either format.
 	accessLine = regexp.MustCompile(`(?m)^(` + linePrefix + `)?(\{\s*"time":\s*"[^"]+",\s*"kept":|time=\S+ kept=)`)
@@ -261,7 +263,7 @@ func withoutPrefix(line []byte) []byte {
 // detect sets the format by the first line that shows one, and returns that line. The format stays nil for
 // agent sessions.
 func (f *file) detect() (line []byte, err error) {
-	if accessLine.Match(f.text.start()) { // the node's other log may stand before it
+	if accessLine.Match(f.text.start()) { // lines of the node's general log may come first
 		f.format = new(accessLog)
 		return f.text.next()
 	}
@@ -322,16 +324,18 @@ func formatOf(members object, o Options) format {
 }
 
 const (
-	// maxDamagedShare is the part of a file's requests that may be damaged. More is no accident, and the rest
-	// would not stand for the traffic.
+	// maxDamagedShare is the fraction of a file's requests that may be damaged. More indicates a
+	// systematic problem, and the remaining lines would not represent the traffic.
 	maxDamagedShare = 0.2
-	// hopelessLines is after how many damaged lines a file without any request is given up.
+	// hopelessLines is the number of damaged lines after which reading stops if no request has been
+	// found.
 	hopelessLines = 1000
 )
 
 const damagedReason = "skipped: damaged"
 
-// damaged turns the error of one line into a reason to skip it, unless it holds for the whole file.
+// damaged turns the error of one line into a reason to skip that line, unless the error affects the
+// whole file.
 func damaged(err error) error {
 	if _, skipped := errors.AsType[skipError](err); err == nil || skipped || errors.Is(err, errGroupedDigits) {
 		return err
@@ -352,7 +356,8 @@ func (d *damage) add(number int, cause error) {
 	}
 }
 
-// check returns an error if too many lines are damaged beside so many requests.
+// check returns an error if too many lines are damaged, relative to the given number of valid
+// requests.
 func (d *damage) check(requests int) error {
 	switch {
 	case d.lines == 1 && requests == 0:

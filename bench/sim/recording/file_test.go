@@ -9,7 +9,7 @@ import (
 	"kvca/proxy/status/observe/accesslog"
 )
 
-func TestOneOddRowCostsNoOtherRow(t *testing.T) {
+func TestMalformedRowDoesNotAffectOtherRows(t *testing.T) {
 	good := strings.ReplaceAll(rows(midnight, 1.5, 10, 700, 10), "\n", ",\"a, b\"\n")
 	later := strings.ReplaceAll(rows(midnight+100, 1.5, 5, 700, 10), "\n", ",\n") + strings.ReplaceAll(rows(midnight+200, 1.5, 5, 700, 10), "\n", ",\"c\"\n")
 	for row, says := range map[string]string{
@@ -46,7 +46,7 @@ func TestLineOfALogWithoutATimeIsSkipped(t *testing.T) {
 	wantWarnings(t, r, "1 line (4) is skipped: damaged, as line 4: it has no time")
 }
 
-func TestModelOfTheEnginesJoinsItsGroups(t *testing.T) {
+func TestEngineModelNameSelectsAllItsModelGroups(t *testing.T) {
 	rows := spendRows(false)
 	rows[2][7] = "other"
 	for name, export := range spendExports {
@@ -59,7 +59,7 @@ func TestModelOfTheEnginesJoinsItsGroups(t *testing.T) {
 	}
 }
 
-func TestManyRequestsThatAreNotPlayedAreACaveat(t *testing.T) {
+func TestManySkippedRequestsGiveACaveat(t *testing.T) {
 	table := "timestamp,input_tokens,output_tokens\n" + rows(midnight, 1.5, 100, 700, 10)
 	requests := logFile(liteLLMLine)
 	access := writtenAccessLog(t, accesslog.JSON)

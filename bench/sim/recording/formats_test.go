@@ -51,7 +51,8 @@ func bailianFile() (text string) {
 	return text
 }
 
-// logFile has the requests in a form with verbs for the time in seconds since 1970, the messages, and the tokens.
+// logFile formats the three requests with a format string whose verbs are the Unix time in seconds,
+// the messages, and the token counts.
 func logFile(form string) string {
 	first := fmt.Sprintf(`{"role":"user","content":%q}`, strings.Repeat("sea ", 700))
 	second := first + fmt.Sprintf(`,{"role":"assistant","content":"yes"},{"role":"user","content":%q}`, strings.Repeat("sky ", 500))
@@ -70,7 +71,7 @@ func gzipped(text string) string {
 	return packed.String()
 }
 
-// savings are the ways in which people save a file.
+// savings are the encodings and other variations with which people save a file.
 var savings = map[string]func(string) string{
 	"as it is":         func(s string) string { return s },
 	"gzipped":          gzipped,
@@ -145,7 +146,7 @@ func sharedTokens(a, b *Line) (tokens int) {
 	return tokens
 }
 
-func TestWhatIsAmbiguousIsRefusedWithItsLine(t *testing.T) {
+func TestAmbiguousInputIsRejectedWithItsLineNumber(t *testing.T) {
 	inSeconds := strings.NewReplacer(": 1500", ": 1.5", ": 4000", ": 4").Replace(mooncakeFile)
 	bareTimes := "time,input_tokens,output_tokens\n0,700,10\n1500,1200,20\n"
 	for want, text := range map[string]string{

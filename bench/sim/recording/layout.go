@@ -8,11 +8,13 @@ import (
 	"kvca/router/fleet"
 )
 
-// Layout is what an engine reports of its cache, beside its size. Each member is zero if the engine does not tell it.
+// Layout is what an engine reports about its cache, other than its size. A field is zero if the
+// engine does not report it.
 type Layout struct {
-	// Attention is a name that engine.AttentionNamed takes. SGLang does not tell which kind its checkpoints are of.
+	// Attention is a name that engine.AttentionNamed accepts. SGLang does not report which kind of
+	// attention its checkpoints belong to.
 	Attention string `json:"attention,omitempty"`
-	// BlockTokens is the step in which hits grow.
+	// BlockTokens is the granularity of cache hits.
 	BlockTokens int `json:"block_tokens,omitempty"`
 	// PoolTokens is what the GPU of a model with checkpoints would hold without them.
 	PoolTokens int `json:"pool_tokens,omitempty"`
@@ -25,13 +27,16 @@ type Layout struct {
 const (
 	// maxSize bounds each size of a fleet.
 	maxSize = 1 << 30
-	// minLinearBlockTokens lies above the blocks of other models, which have up to 256 tokens. A linear state fills a whole block.
+	// minLinearBlockTokens is just above the block sizes of other models, which are at most 256
+	// tokens. Linear attention has larger blocks, because one block holds a whole state.
 	minLinearBlockTokens = 257
-	// minStepHits is how many different hits show a block, since few may have a large common divisor by chance.
+	// minStepHits is how many distinct hit lengths are needed to infer a block size, since a few
+	// may have a large common divisor by chance.
 	minStepHits = 5
 )
 
-// LayoutOf returns the layout of a backend with that capacity. Its engine has logged a cache of so many tokens.
+// LayoutOf returns the layout of a backend with that capacity. cacheTokens is the cache size that
+// its engine has logged.
 func LayoutOf(c *fleet.Capacity, cacheTokens int) Layout {
 	told := &c.Layout
 	l := Layout{BlockTokens: min(told.BlockTokens, maxTokens)}
@@ -59,8 +64,9 @@ func (l Layout) Kind() (engine.Attention, bool) {
 	return kind, err == nil
 }
 
-// HitStep returns the greatest common divisor of the lines' cached tokens, or 0 if it is too small for a block of linear attention.
-// isBlock says that only such a block explains it: there are many different hits, and the prompts' own lengths don't grow in that step.
+// HitStep returns the greatest common divisor of the lines' cached tokens, or 0 if it is too small
+// for a block of linear attention. isBlock means that only such a block explains the divisor: there
+// are many distinct hit lengths, and the prompts' own lengths don't grow in steps of that size.
 func HitStep(lines []*Line) (tokens int, isBlock bool) {
 	hits := make(map[int]bool)
 	for _, l := range lines {

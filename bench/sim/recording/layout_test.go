@@ -31,7 +31,7 @@ func TestLayoutIsWhatAnEngineReports(t *testing.T) {
 	}
 }
 
-func TestLayoutOfAFileIsReadOrRefused(t *testing.T) {
+func TestLayoutOfAFileIsReadOrRejected(t *testing.T) {
 	open := func(members string) (*Recording, error) {
 		return read(strings.NewReader(strings.Replace(version1, `"engines":2`, `"engines":2,`+members, 1)), 0, Options{})
 	}
@@ -77,7 +77,7 @@ func TestHitStepIsABlockOnlyIfNothingElseExplainsIt(t *testing.T) {
 	}
 }
 
-func TestHitThatEndsInAnAnswerIsShared(t *testing.T) {
+func TestResponseTokensCountAsRepeatedUnlessTheHitEndsEarly(t *testing.T) {
 	turn := earlier{input: 1000, output: 500}
 	for cached, want := range map[int]int{992: 0, 1088: 88, 1488: 500, 544: 500} {
 		if got := turn.repeatedOutput(&Line{Input: 1600, Cached: cached}); got != want {

@@ -11,7 +11,7 @@ import (
 	"kvca/router/fleet"
 )
 
-// Line is one request. Its first four members are Mooncake's. Times are in milliseconds.
+// Line is one request. Its first four fields are Mooncake's. Times are in milliseconds.
 type Line struct {
 	Timestamp int64    `json:"timestamp"`
 	Input     int      `json:"input_length"`
@@ -21,7 +21,8 @@ type Line struct {
 	Version int    `json:"kvca_version"`
 	ID      uint64 `json:"request"`
 	Model   string `json:"model"`
-	// Units names each 128 tokens of the prompt and the answer together, rounded to the nearest.
+	// Units has an ID for each 128 tokens of the prompt and the response together. The number of
+	// units is rounded to the nearest.
 	Units    []Run   `json:"units"`
 	Cached   int     `json:"cached_length"`
 	TTFT     float64 `json:"ttft_ms,omitempty"` // 0 unless it was streamed
@@ -38,8 +39,8 @@ type Line struct {
 	Agent   bool   `json:"agent,omitempty"`
 	// KVEvents says that the KV index took part in the decision.
 	KVEvents bool `json:"kv_events,omitempty"`
-	// Unanswered says why there was no whole answer: tap.Refused, tap.Abandoned or tap.Failed.
-	// Output is then the length of another answer.
+	// Unanswered is the reason why there was no complete response: tap.Refused, tap.Abandoned or
+	// tap.Failed. Output is then the length of another response.
 	Unanswered string `json:"unanswered,omitempty"`
 	// Retries is the ID of an unanswered request that this one repeats, 0 for none.
 	Retries uint64 `json:"retries,omitempty"`
@@ -48,25 +49,28 @@ type Line struct {
 	// Fleet is on a model's first line, and on the first after its number of engines has changed.
 	Fleet *Fleet `json:"fleet,omitempty"`
 
-	// PromptOnly says that Units names only the prompt's whole units. Other formats know no more.
+	// PromptOnly means that Units covers only the prompt's whole units, as in formats that say
+	// nothing about the response's content.
 	PromptOnly bool `json:"-"`
-	// Repeated estimates the prompt's tokens that a recent one began with, in formats that may lack Cached.
+	// Repeated estimates the leading tokens that the prompt shares with a recent one, for formats
+	// that may lack Cached.
 	Repeated int `json:"-"`
 }
 
 const (
-	// Version is the format's. Readers ignore members that they don't know, so adding one needs no new version.
+	// Version is the version of the trace format. Readers ignore unknown fields, so adding a field
+	// needs no new version.
 	Version = 1
-	// hashTokens is what one of Mooncake's hash ids stands for.
+	// hashTokens is the number of tokens per hash ID in Mooncake's format.
 	hashTokens = 512
 	maxTokens  = 1 << 24
 	maxMillis  = 1e10
 )
 
-// Run is a first id, and how many consecutive ones there are.
+// Run is a range of consecutive IDs: the first ID and the count.
 type Run [2]uint64
 
-// SplitRuns returns copies of the runs of the first count ids, and of the others.
+// SplitRuns splits runs after count IDs, and returns copies of both parts.
 func SplitRuns(runs []Run, count uint64) (first, others []Run) {
 	for _, run := range runs {
 		n := min(run[1], count)
@@ -81,13 +85,14 @@ func SplitRuns(runs []Run, count uint64) (first, others []Run) {
 	return first, others
 }
 
-// Fleet describes a model's engines. Sizes are the mean of one engine, 0 if unknown.
+// Fleet describes a model's engines. Sizes are the mean per engine, 0 if unknown.
 type Fleet struct {
 	Engines   int    `json:"engines"`
 	Policy    string `json:"policy"`
 	GPUTokens int    `json:"gpu_tokens,omitempty"`
 	Layout
-	// Slots is 0 unless each slot caches one prompt.
+	// Slots is the number of llama.cpp-style slots, each of which caches one prompt. It is 0 for a
+	// shared cache.
 	Slots int `json:"slots,omitempty"`
 	// CPUTier says that engines keep further prompts in host memory.
 	CPUTier bool `json:"cpu_tier,omitempty"`
@@ -102,7 +107,7 @@ type Fleet struct {
 	// MaxActive and SessionWait, in ms, are the gateway's settings.
 	MaxActive   int   `json:"max_active,omitempty"`
 	SessionWait int64 `json:"session_wait_ms,omitempty"`
-	// WithUnanswered says that all nodes also reported the requests that got no answer.
+	// WithUnanswered says that all nodes also reported the requests that got no response.
 	WithUnanswered bool `json:"with_unanswered,omitempty"`
 }
 
@@ -123,7 +128,7 @@ func (l *Line) Names() []uint64 {
 	return names
 }
 
-// check returns what is wrong with a line that was read.
+// check validates a line that was read.
 func (l *Line) check() error {
 	if l.Version != Version {
 		return fmt.Errorf("kvca_version is %d: want %d; a later version needs a later kvca", l.Version, Version)

@@ -15,8 +15,8 @@ import (
 	"kvca/router/plan"
 )
 
-// writtenAccessLog has a conversation of two turns, another with the same system prompt, a refused chat, and
-// three requests that are no demand.
+// writtenAccessLog returns an access log with a conversation of two turns, another with the same
+// system prompt, a rejected chat, and three requests that do not count as demand.
 func writtenAccessLog(t *testing.T, format string) string {
 	cfg := accesslog.DefaultConfig()
 	cfg.Path, cfg.Format = filepath.Join(t.TempDir(), "access.log"), format
@@ -81,7 +81,7 @@ func TestTheGatewaysAccessLogIsRead(t *testing.T) {
 	}
 }
 
-func TestEmptyCellsAreCountedAndNamed(t *testing.T) {
+func TestRowsWithEmptyCellsAreCountedAndListed(t *testing.T) {
 	r := mustRead(t, tableHeader+"1800000000,700,10\n1800000001,,10\n1800000002,700,\n,700,10\n1800000004,NULL,10\n1800000005,0,10\n1800000006,NaN,\n", Options{})
 	if len(r.Lines) != 2 || r.Lines[1].Output != 10 {
 		t.Errorf("%d lines, the last %+v", len(r.Lines), r.Lines[len(r.Lines)-1])
@@ -131,7 +131,7 @@ func TestLogWithRedactedPromptsGuessesPrefixesFromCachedTokens(t *testing.T) {
 
 func TestDamagedFirstLineOfALogIsSkipped(t *testing.T) {
 	const line = `{"startTime": 1760000000, "prompt_tokens": 700, "completion_tokens": 10}` + "\n"
-	for _, damaged := range []string{line[20:], line[:20] + "\n"} { // as tail -c leaves it, and a crash
+	for _, damaged := range []string{line[20:], line[:20] + "\n"} { // as left by tail -c, and by a crash
 		r := mustRead(t, damaged+line+line, Options{})
 		if len(r.Lines) != 2 {
 			t.Errorf("%d requests follow %q, want 2", len(r.Lines), damaged)

@@ -11,9 +11,10 @@ import (
 	"kvca/state/ring"
 )
 
-// mooncake reads Mooncake's traces, and Bailian's, which have a "chat_id" and count in seconds. It implements format: parse is called for
-// each line, and then finish with one model's entries in the order of time. The files don't say how many tokens a hash id stands for, so
-// parse narrows that down, and only finish can name the units.
+// mooncake reads Mooncake's traces, and Bailian's, which have a "chat_id" and times in seconds. It
+// implements format: parse is called for each line, and then finish with one model's entries in the
+// order of time. The files don't say how many tokens a hash ID stands for, so parse narrows that
+// down, and only finish can assign the unit IDs.
 type mooncake struct {
 	clock clock
 	// One hash id stands for least to most tokens, as far as the lines so far show.
@@ -24,7 +25,7 @@ const (
 	// systemTokens is the start of a prompt that may be common to all conversations. A request that also
 	// shares the next tokens with an earlier one counts as a follow-up.
 	systemTokens = 512
-	// maxPlausibleRate is the most requests a second that cast no doubt on the unit of time.
+	// maxPlausibleRate is the request rate per second above which the time unit is suspect.
 	maxPlausibleRate = 100
 )
 
@@ -76,7 +77,8 @@ func (f *mooncake) readLine(line []byte, e *entry) error {
 	return nil
 }
 
-// narrowBlockSize keeps the sizes that fit an entry's ids. A last block that is not full may lack its id.
+// narrowBlockSize narrows the range of block sizes to those that fit an entry's IDs. A partial last
+// block may lack its ID.
 func (f *mooncake) narrowBlockSize(e *entry) error {
 	ids := len(e.HashIDs)
 	if ids == 0 {
@@ -145,8 +147,9 @@ func (f *mooncake) finish(entries []*entry, r *Recording) error {
 	return nil
 }
 
-// checkUnit says which unit was assumed, since the file names none. It doubts that unit for a file that has only the
-// names of Mooncake's members, or more requests a second than a fleet is likely to serve.
+// checkUnit reports which time unit was assumed, since the file states none. It adds a caveat for a
+// file without hash IDs, which may only borrow Mooncake's field names, and for an implausibly high
+// request rate.
 func (f *mooncake) checkUnit(entries []*entry, r *Recording) error {
 	f.clock.checkGivenUnit(r)
 	span := entries[len(entries)-1].millis - entries[0].millis
@@ -162,7 +165,8 @@ func (f *mooncake) checkUnit(entries []*entry, r *Recording) error {
 	return nil
 }
 
-// chainIDs makes each id name its block together with all before it. Some files' ids name a block alone.
+// chainIDs turns each ID into a hash of its block and all earlier blocks, because in some files an
+// ID identifies only the block itself.
 func chainIDs(ids []uint64) {
 	var name uint64
 	for i, id := range ids {
@@ -171,8 +175,9 @@ func chainIDs(ids []uint64) {
 	}
 }
 
-// nameUnits names each whole unit of the prompt after the block in which it ends. A Run is a first name and a count of units. Units beyond
-// the last id get a name from the line's number, so that no other request shares them.
+// nameUnits gives each whole unit of the prompt an ID derived from the block in which it ends. A
+// Run is a first ID and a count of units. Units beyond the last block get an ID from the line's
+// number, so that no other request shares them.
 func (e *entry) nameUnits(chained []uint64, blockTokens int) {
 	e.PromptOnly = true
 	e.HashIDs = nil

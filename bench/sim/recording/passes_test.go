@@ -12,7 +12,7 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// rows returns count rows of a table, from a second since 1970 on.
+// rows returns count rows of a table, starting at the given Unix time.
 func rows(second, gap float64, count, input, output int) string {
 	var text strings.Builder
 	for i := range count {
@@ -23,7 +23,7 @@ func rows(second, gap float64, count, input, output int) string {
 
 const (
 	tableHeader = "timestamp,input_tokens,output_tokens\n"
-	// midnight begins 2027-01-15.
+	// midnight is the Unix time of 2027-01-15 00:00 UTC.
 	midnight = 1799971200
 	hour     = 3600
 )
@@ -118,8 +118,8 @@ func TestFromAndToChooseATime(t *testing.T) {
 	}
 }
 
-// longRecording has 3,000 requests of 1 MiB of names each, one a minute. Its fleet grows twice. The hour from
-// 20h on has the most work. A second model has one request.
+// longRecording has 3,000 requests of 1 MiB of unit IDs each, one a minute. Its fleet grows twice.
+// The hour from 20h on has the most work. A second model has one request.
 func longRecording() string {
 	var text strings.Builder
 	for i := range 3000 {
@@ -136,7 +136,7 @@ func longRecording() string {
 	return text.String() + `{"timestamp":5,"input_length":1,"output_length":1,"kvca_version":1,"model":"small","fleet":{"engines":7}}` + "\n"
 }
 
-func TestOfAFileThatMemoryDoesNotHoldThePeakIsRead(t *testing.T) {
+func TestOnlyThePeakIsReadFromAFileTooLargeForMemory(t *testing.T) {
 	longtest.SkipIfShort(t)
 	text := longRecording()
 	for _, text := range []string{text, gzipped(text)} {
@@ -162,7 +162,7 @@ func TestOfAFileThatMemoryDoesNotHoldThePeakIsRead(t *testing.T) {
 	}
 }
 
-func TestUnknownModelIsRefusedWithTheNamesInTheFile(t *testing.T) {
+func TestUnknownModelIsRejectedWithTheNamesInTheFile(t *testing.T) {
 	text := "timestamp,input_tokens,output_tokens,model\n1799971200,100,10,llama\n"
 	_, err := read(strings.NewReader(text), 0, Options{Model: "gpt-4"})
 	if err == nil || !strings.Contains(err.Error(), `["llama"]`) || !strings.Contains(err.Error(), "alias") {
@@ -185,7 +185,7 @@ func TestASurveysMemoryDoesNotGrowWithTheFile(t *testing.T) {
 	}
 }
 
-func TestCraftedFilesAreRefusedByTheirStart(t *testing.T) {
+func TestDecompressionBombsAreRejectedEarly(t *testing.T) {
 	longtest.SkipIfShort(t)
 	const runs = 100_000
 	line := fmt.Sprintf(`{"timestamp":0,"input_length":%d,"output_length":1,"kvca_version":1,"model":"m","units":[%s[1,1]],"fleet":{"engines":1}}`+"\n",

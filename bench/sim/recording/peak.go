@@ -9,26 +9,27 @@ import (
 const (
 	// MinRequests is how many requests a reliable 90th percentile needs.
 	MinRequests = 200
-	// peakFactor is how many times the work a second a shorter peak must have to replace a longer one.
-	// Chance alone does not give steady traffic such a peak.
+	// peakFactor is the factor by which a shorter peak's work rate must exceed a longer peak's to
+	// replace it. Chance alone does not give steady traffic such a peak.
 	peakFactor = 1.5
-	// contextPerToken is the context whose reading, for one output token, costs an engine about as much as
-	// a prompt token. The profiles have 400 to 1,600.
+	// contextPerToken is the context length at which decoding one token costs an engine about as
+	// much as prefilling one. The profiles have 400 to 1,600.
 	contextPerToken = 1000
 	// longPromptTokens is about the length from which a cached prompt costs more than its new tokens.
 	longPromptTokens = 32_000
-	// MaxPartBytes bounds the memory of the part of a file that a plan plays, as Line.Bytes counts it.
+	// MaxPartBytes bounds the memory of the part of a file that a plan replays, as Line.Bytes
+	// counts it.
 	MaxPartBytes = 128 << 20
 )
 
-// peakLengths are those that a peak can have, longest first.
+// peakLengths are the possible durations of a peak, longest first.
 var peakLengths = []time.Duration{time.Hour, 15 * time.Minute, 5 * time.Minute}
 
-// demand sums up the requests that arrived in a moment.
+// demand sums up the requests that arrived at one time, or in one bucket of a survey.
 type demand struct {
 	at       float64 // ms
 	requests int
-	work     float64 // prompt tokens, and output tokens as so many prompt tokens
+	work     float64 // uncached prompt tokens, plus output tokens converted to prompt tokens
 	bytes    int64
 }
 
@@ -63,11 +64,12 @@ func demandsOf(lines []*Line) []demand {
 	return all
 }
 
-// Peak returns the hour of the lines that has the most work, or a shorter time that stands out from it.
-// The lines ascend by time, and there is at least one.
+// Peak returns the hour of the lines that has the most work, or a shorter period with a much higher
+// rate. lines must be sorted by time, and not empty.
 func Peak(lines []*Line) []*Line {
 	lengths := peakLengths
-	// In five minutes, long agents hardly fill the caches. The most work is where they start, and the most load much later.
+	// Long-context agents hardly fill the caches in five minutes. They cause the most prefill work
+	// when they start, but the most load much later.
 	if HasLongPrompts(lines) {
 		lengths = lengths[:len(lengths)-1]
 	}
@@ -86,13 +88,15 @@ func HasLongPrompts(lines []*Line) bool {
 	return 10*long > len(lines)
 }
 
-// Densest returns the consecutive lines with the most work a second, at most so many and MaxPartBytes.
+// Densest returns the consecutive lines with the most work per second, up to maxRequests and
+// MaxPartBytes.
 func Densest(lines []*Line, maxRequests int) []*Line {
 	from, to := densest(demandsOf(lines), maxRequests, MaxPartBytes)
 	return lines[from:to]
 }
 
-// peak returns the range of Peak. It has MinRequests if there are so many.
+// peak returns the index range for Peak. The range has at least MinRequests, if there are that
+// many.
 func peak(all []demand, lengths []time.Duration) (from, to int) {
 	whole, rate := all[len(all)-1].at-all[0].at+1, -1.0
 	for _, length := range lengths {
@@ -105,7 +109,7 @@ func peak(all []demand, lengths []time.Duration) (from, to int) {
 	return widen(all, from, to)
 }
 
-// mostWork returns the range of that many ms that has the most work.
+// mostWork returns the index range of the window of ms milliseconds that has the most work.
 func mostWork(all []demand, ms float64) (from, to int, work float64) {
 	var sum demand
 	first := 0
@@ -141,8 +145,8 @@ func widen(all []demand, from, to int) (int, int) {
 	return from, to
 }
 
-// densest returns the range with the most work a second among those that are as long as the bounds allow.
-// It has at least one moment, even if that exceeds them.
+// densest returns the range with the most work per second among those that are as long as the
+// limits allow. The range has at least one element, even if that exceeds the limits.
 func densest(all []demand, maxRequests int, maxBytes int64) (from, to int) {
 	var sum demand
 	best, end := -1.0, 0

@@ -7,16 +7,17 @@ import (
 )
 
 const (
-	// engineBlockTokens is by how much a cached prefix may fall short of the request that left it.
+	// engineBlockTokens is how much shorter a cached prefix may be than the request that left it.
 	engineBlockTokens = 64
 	// maxOpenTurns is how many of the latest requests of one length a follow-up may continue.
 	maxOpenTurns = 8
-	// maxSharedRuns bounds the memory of a request: it shares at most so many earlier turns.
+	// maxSharedRuns limits the memory of a request, which shares at most this many earlier turns.
 	maxSharedRuns = 256
 )
 
-// nameWithoutPrompts names the units of the entries that are not hashed, and says what it has assumed. It goes by their sessions. Of a
-// request without one, only the cached tokens can tell anything.
+// nameWithoutPrompts assigns unit IDs to the entries that are not hashed, and warns of its
+// assumptions. It uses their sessions. For a request without a session, only the cached tokens give
+// any hint.
 func (r *Recording) nameWithoutPrompts(entries []*entry) {
 	alone := joinSessions(entries, r.HasCachedTokens)
 	if slices.ContainsFunc(entries, func(e *entry) bool { return e.FollowUp && !e.hashed }) {
@@ -42,12 +43,12 @@ func (r *Recording) nameByCachedTokens(entries []*entry) {
 	r.caveat(float64(len(entries)) > minUnknownShare*float64(len(r.Lines)), CaveatUpperBound)
 }
 
-// guessFromCachedTokens is guessPrefixes for a log that names neither follow-ups nor backends.
+// guessFromCachedTokens is guessPrefixes for a log that identifies neither follow-ups nor backends.
 func guessFromCachedTokens(entries []*entry) {
 	for _, e := range entries {
 		e.group = ""
 		e.After = 0
-		e.FollowUp = true // any request may be one
+		e.FollowUp = true // any request may be a follow-up
 	}
 	guessPrefixes(entries)
 	for _, e := range entries {
@@ -55,9 +56,10 @@ func guessFromCachedTokens(entries []*entry) {
 	}
 }
 
-// guessPrefixes names the units of requests whose cached tokens are all that is known of their prompts. A
-// follow-up continues a finished request whose prompt or answer ends where its cached tokens do, on the same
-// backend. Other requests with equally many cached tokens share them, as they would a system prompt.
+// guessPrefixes assigns unit IDs to requests whose prompts are known only by their cached tokens. A
+// follow-up continues a finished request on the same backend whose prompt or response ends where
+// the follow-up's cached tokens do. Other requests with the same number of cached tokens share
+// them, like a system prompt.
 func guessPrefixes(entries []*entry) {
 	type end struct {
 		backend string
@@ -85,7 +87,8 @@ func guessPrefixes(entries []*entry) {
 	}
 }
 
-// hitEndsOf returns a function that says in which units the engines of these entries may end a hit on so many tokens.
+// hitEndsOf returns a function that lists the units at which the engines of these entries may end a
+// hit on a prefix of the given length.
 func hitEndsOf(entries []*entry) func(tokens int) []int {
 	lines := make([]*Line, len(entries))
 	for i, e := range entries {

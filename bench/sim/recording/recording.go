@@ -18,15 +18,17 @@ import (
 
 // Recording is one model's part of a trace.
 type Recording struct {
-	// Format says in words how the file was read. Model is "" if the file names none.
+	// Format describes in words how the file was read. Model is "" if the file has no model names.
 	Format, Model string
-	// Fleet is the latest one. Only the files of kvca record have all of it, and access logs its Policy.
+	// Fleet is the latest description of the fleet. Only the files of kvca record have all of it.
+	// Access logs have only its Policy.
 	Fleet Fleet
-	// Lines has at least one, and ascends by Timestamp. They lack their HashIDs.
+	// Lines is not empty, and is sorted by Timestamp. The lines' HashIDs are not set.
 	Lines []*Line
 	// FileRequests is how many requests the file has for the model.
 	FileRequests int
-	// Partial says that Lines has only the peak of the wanted requests, since memory would not hold them all.
+	// Partial says that Lines has only the peak of the requested requests, since memory would not
+	// hold them all.
 	Partial bool
 	// Sessions stands in for Lines in a file of agent sessions, which has pauses but no arrival times. It lacks the turns above
 	// Options.MaxTokens.
@@ -35,11 +37,12 @@ type Recording struct {
 	HasCachedTokens bool
 	// Warnings say what the file lacks, what is assumed in its place, and what was left out.
 	Warnings []string
-	// Caveats name the warnings that may change a plan's answer, such as CaveatUpperBound.
+	// Caveats are short labels for the warnings that may change a plan's result, such as
+	// CaveatUpperBound.
 	Caveats []string
 
 	// start is the time of the first line, and fileStart the time of the file's first request, in
-	// ms as the file counts.
+	// ms on the file's clock.
 	start, fileStart float64
 }
 
@@ -58,8 +61,8 @@ func (r *Recording) setLines(entries []*entry) {
 	}
 }
 
-// dropRetried leaves out each unanswered request that its client sent again, since it wanted one answer.
-// The retry continues the turn that the first attempt continued.
+// dropRetried leaves out each unanswered request that its client sent again, since the client
+// wanted only one response. The retry continues the turn that the first attempt continued.
 func (r *Recording) dropRetried() {
 	unanswered, retried := make(map[uint64]*Line), make(map[*Line]bool)
 	for _, l := range r.Lines {
@@ -85,7 +88,7 @@ func (r *Recording) dropRetried() {
 	r.warn(len(retried) > 0, "%d of those were sent again, and count once", len(retried))
 }
 
-// LongestRequest returns the tokens of the longest prompt with its answer.
+// LongestRequest returns the tokens of the longest prompt with its response.
 func (r *Recording) LongestRequest() (tokens int) {
 	for _, l := range r.Lines {
 		tokens = max(tokens, l.Input+l.Output)
@@ -100,7 +103,8 @@ func (r *Recording) LongestRequest() (tokens int) {
 	return tokens
 }
 
-// Steady returns the most consecutive lines during which the fleet kept its size, and that fleet.
+// Steady returns the longest sequence of lines during which the fleet kept its size, and that
+// fleet.
 func (r *Recording) Steady() (lines []*Line, fleet Fleet) {
 	current, start := r.Fleet, 0
 	for i, l := range r.Lines {
@@ -123,17 +127,18 @@ const wantFormats = "want a file of kvca record, an access log of kvca serve, a 
 type Options struct {
 	// Model chooses among the models of a file that has several.
 	Model string
-	// TimeUnit is the unit of times that are numbers, and BlockTokens what one hash id stands for.
-	// With 0 they are taken from the content.
+	// TimeUnit is the unit of numeric times, and BlockTokens is the number of tokens per hash ID.
+	// If they are 0, they are inferred from the content.
 	TimeUnit    time.Duration
 	BlockTokens int
-	// From and To leave out the requests before and behind them.
+	// From and To restrict the requests to a time range.
 	From, To Moment
-	// Whole keeps up to 2 GiB of requests in place of MaxPartBytes. Of more, only the peak is kept.
+	// Whole keeps up to 2 GiB of requests instead of MaxPartBytes. If the file has more, only the
+	// peak is kept.
 	Whole bool
 	// Progress, unless it is nil, counts the lines that were read.
 	Progress *atomic.Int64
-	// Seed and Limit hold for all formats, the others only for agent sessions.
+	// Seed and Limit apply to all formats, and the other trace options only to agent sessions.
 	trace.Options
 }
 
@@ -153,8 +158,9 @@ type format interface {
 	finish(entries []*entry, r *Recording) error
 }
 
-// Open reads a trace in any format, gzipped or not, and returns the requests of one model. Its memory
-// is bounded whatever the file's length. A file that is cut off is read up to the cut. Errors name their line.
+// Open reads a trace in any format, gzipped or not, and returns the requests of one model. Its
+// memory is bounded whatever the file's length. A truncated file is read as far as it goes. Errors
+// include their line number.
 func Open(path string, o Options) (*Recording, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -229,17 +235,18 @@ func (r *Recording) warnOfLongTurns() {
 	r.caveat(share > maxMissingShare, CaveatMissing)
 }
 
-// namedLines is how many lines a remark names.
+// namedLines is how many line numbers a remark lists.
 const namedLines = 3
 
-// skipError says why a line is no request to play. The file is read on.
+// skipError is the reason why a line is not replayed. Reading continues after it.
 type skipError struct {
 	// reason is one of a few fixed texts, so that lines can be counted by it.
 	reason string
-	cause  error // nil if the reason says all
+	cause  error // nil if there is no further detail
 	// damaged says that the line should have been a request.
 	damaged bool
-	// noLoad says that the line is known to be no work for engines. Any other leaves a request out of the plan.
+	// noLoad means that the line is known to be no work for engines. Any other skipped line is a
+	// request that the plan lacks.
 	noLoad bool
 }
 
@@ -252,11 +259,11 @@ func (e skipError) Error() string {
 
 func (e skipError) Unwrap() error { return e.cause }
 
-// remark counts the lines that were skipped, or completed, for one reason.
+// remark counts the lines that were skipped, or filled in with assumptions, for one reason.
 type remark struct {
 	text  string
 	count int
-	first []string // numbers of lines
+	first []string // the first line numbers
 }
 
 // remarks are in the order of their first lines.
@@ -290,18 +297,19 @@ func (all remarks) sentences() (sentences []string) {
 	return sentences
 }
 
-// checkedIDs is how many of a file's first ids must not come again. Recordings that were joined repeat those.
+// checkedIDs is how many of a file's first IDs are checked for duplicates, which concatenated
+// recordings would have.
 const checkedIDs = 1 << 16
 
 // recorded reads the files of kvca record.
 type recorded struct {
-	numbers map[uint64]int // of the lines, by request
+	numbers map[uint64]int // line numbers by request ID
 	first   *entry
 }
 
 func newRecorded() *recorded { return &recorded{numbers: make(map[uint64]int)} }
 
-// unread is a member whose value is passed over.
+// unread is a JSON field whose value is ignored.
 type unread struct{}
 
 func (*unread) UnmarshalJSON([]byte) error { return nil }
@@ -309,7 +317,7 @@ func (*unread) UnmarshalJSON([]byte) error { return nil }
 func (f *recorded) parse(line []byte, e *entry) (bool, error) {
 	members := struct {
 		*Line
-		HashIDs unread `json:"hash_ids"` // units has the same in finer steps
+		HashIDs unread `json:"hash_ids"` // units has the same information at a finer granularity
 	}{Line: &e.Line}
 	if err := json.Unmarshal(line, &members); err != nil && e.Version <= Version {
 		return false, damaged(fmt.Errorf("want a request as kvca record writes it: %w", err))
@@ -347,16 +355,17 @@ func (f *recorded) finish(entries []*entry, r *Recording) error {
 }
 
 const (
-	// assumedOutput is the length of an answer, in tokens, where no other answer shows one.
+	// assumedOutput is the response length, in tokens, that is assumed if the file shows none.
 	assumedOutput = 256
-	// keptLengths is how many of the latest answers stand in for a missing one.
+	// keptLengths is the number of recent responses from which a missing length is drawn.
 	keptLengths = 64
-	// minUnknownShare is the part of the prompts that must be unknown for a plan to count as an upper bound.
+	// minUnknownShare is the fraction of the prompts that must be unknown for a plan to count as an
+	// upper bound.
 	minUnknownShare = 0.1
 	upperBound      = "so a plan is an upper bound: better routing may need fewer engines"
 )
 
-// answerLengths has the tokens of a model's latest whole answers.
+// answerLengths has the tokens of a model's latest complete responses.
 type answerLengths struct {
 	latest []int
 	added  int
@@ -378,11 +387,11 @@ func (a *answerLengths) draw(number uint64) int {
 	return a.latest[ring.Mix(number)%uint64(len(a.latest))]
 }
 
-// assumeOutputs gives each entry without an answer's length the length of an answer near it. It
-// returns how many of those were answered.
+// assumeOutputs gives each entry without a response length the length of a nearby response. It
+// returns how many of those entries did get a response.
 func assumeOutputs(entries []*entry) (answered int) {
 	var lengths answerLengths
-	for _, e := range entries { // for those before the first answer
+	for _, e := range entries { // seed the lengths for entries before the first response
 		if e.Output > 0 && lengths.added < keptLengths {
 			lengths.add(e.Output)
 		}
@@ -407,8 +416,8 @@ func (r *Recording) warnOfNoPrefixes(count int) {
 	r.caveat(float64(count) > minUnknownShare*float64(len(r.Lines)), CaveatUpperBound)
 }
 
-// Period says when some of the recording's lines arrived, in the form that ParseMoment reads. Dates are in UTC,
-// or as the file has them if it names no zone.
+// Period says when some of the recording's lines arrived, in the form that ParseMoment reads. Dates
+// are in UTC, or as the file has them if it has no time zone.
 func (r *Recording) Period(lines []*Line) (from, to string) {
 	return formatMoments(r.fileStart, r.start+float64(lines[0].Timestamp), r.start+float64(lines[len(lines)-1].Timestamp))
 }

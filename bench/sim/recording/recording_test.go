@@ -101,7 +101,7 @@ func TestATraceOfRelease030OpensWhole(t *testing.T) {
 			start = int64(want["timestamp"].(float64))
 		}
 		want["timestamp"] = want["timestamp"].(float64) - float64(start)
-		want["hash_ids"] = nil // units has the same in finer steps
+		want["hash_ids"] = nil // units has the same information at a finer granularity
 		if !reflect.DeepEqual(got, want) {
 			t.Errorf("line %d is read as %s", i+1, again)
 		}
@@ -142,7 +142,7 @@ func TestUnansweredRequestsAndANewFleetSizeAreRecorded(t *testing.T) {
 	}
 	poll(5, request(1, 1, ""), request(2, 2, tap.Refused), request(3, 3, tap.Abandoned))
 	engines = 4
-	poll(8, request(7, 2, "")) // the refused one again
+	poll(8, request(7, 2, "")) // a retry of the rejected request
 	poll(10, request(9, 4, ""))
 	if err := w.Flush(); err != nil || w.Recorded != 5 || w.Unanswered != 2 || resized != "m2 4" {
 		t.Errorf("error %v, %d recorded, %d unanswered, resized %q", err, w.Recorded, w.Unanswered, resized)
@@ -162,7 +162,7 @@ func TestUnansweredRequestsAndANewFleetSizeAreRecorded(t *testing.T) {
 	}
 }
 
-func TestFilesAreReadOrRefusedByLine(t *testing.T) {
+func TestFilesAreReadOrRejectedWithALineNumber(t *testing.T) {
 	packed := gzipped(version1)
 	edit := func(old, new string) string { return strings.Replace(version1, old, new, 1) }
 	for name, c := range map[string]struct {

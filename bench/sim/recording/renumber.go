@@ -8,17 +8,19 @@ import (
 	"kvca/proxy/status/observe/tap"
 )
 
-// renumberer turns requests into lines. Hashes stand for bytes and ids for tokens, so a request takes its first ids from the
-// earlier one with which it shares most, and gets new ones for the rest. The trace so shows which prompts begin alike, and
-// nothing of their text.
+// renumberer turns requests into lines, replacing hashes with sequential IDs. Hashes cover bytes
+// but IDs cover tokens, so a request copies its first IDs from the earlier request with which it
+// shares the most, and gets new IDs for the rest. The trace thus shows which prompts share a
+// prefix, and reveals nothing of their text.
 type renumberer struct {
 	lastRequest, lastUnit, lastSession uint64
-	byBlock, byEnd                     recent[*earlier] // the latest request with that block or mark; with that last mark
+	byBlock, byEnd                     recent[*earlier] // the latest request that contains that block or mark, and the latest that ends with that mark
 	sessions                           recent[uint64]
 	engines                            engineNumbers
 }
 
-// generationKeys is half of what a recent holds. Of blocks, that is 1 GB of distinct prompts.
+// generationKeys is the size of each of a recent's two generations. For blocks, that is 1 GB of
+// distinct prompts.
 const generationKeys = 2 << 20
 
 // retryWindow is how long after an unanswered request the same prompt counts as its retry.
@@ -41,10 +43,11 @@ func (m *recent[V]) set(key uint64, v V) {
 	m.young[key] = v
 }
 
-// maxEngineNumbers bounds the backends that one file tells apart.
+// maxEngineNumbers limits the number of distinct backends in one file.
 const maxEngineNumbers = 1 << 16
 
-// engineNumbers stands in for the backends' addresses. The zero value has numbered none.
+// engineNumbers replaces the backends' addresses with numbers. The zero value is empty and ready
+// for use.
 type engineNumbers map[string]int
 
 // of returns a backend's number, counted from 1. It is 0 for "", and for a new backend once maxEngineNumbers are taken.
@@ -64,12 +67,13 @@ type earlier struct {
 	units         []Run
 	input, output int
 	bytes         int64
-	// gaveUp is when it ended without a whole answer, 0 if it had one.
+	// gaveUp is when it ended without a complete response, or 0 if it had one.
 	gaveUp time.Duration
 }
 
-// line returns the trace's line for a request as a gateway has reported it. That report has the hashes of the prompt's blocks (Chain), and
-// negative counts for the tokens that the engine did not tell.
+// line returns the trace's line for a request as a gateway has reported it. That report has the
+// hashes of the prompt's blocks (Chain), and negative counts for the token counts that the engine
+// did not report.
 func (n *renumberer) line(r *tap.Request) *Line {
 	n.lastRequest++
 	l := &Line{
@@ -129,7 +133,7 @@ func (n *renumberer) setIDs(l *Line, r *tap.Request) {
 	for end := hashTokens; end <= l.Input; end += hashTokens {
 		l.HashIDs = append(l.HashIDs, names[end/trace.UnitTokens-1])
 	}
-	if l.Input%hashTokens != 0 { // other tools want one length for each id
+	if l.Input%hashTokens != 0 { // a partial block gets its own ID, because other tools expect one length per ID
 		n.lastUnit++
 		l.HashIDs = append(l.HashIDs, n.lastUnit)
 	}
@@ -164,8 +168,8 @@ func (n *renumberer) longestPrefix(l *Line, r *tap.Request) (from *earlier, toke
 	return from, tokens
 }
 
-// sharedBytes estimates where in the block behind its known ones a request parts from earlier ones: at
-// the end of a known message, or else in the middle.
+// sharedBytes estimates the byte at which a request diverges from earlier ones, within the block
+// after its known blocks: at the end of a known message, or else in the middle of the block.
 func (n *renumberer) sharedBytes(r *tap.Request, knownBlocks int) int64 {
 	known := int64(knownBlocks * r.BlockSize)
 	for _, mark := range slices.Backward(r.Marks) {
@@ -176,8 +180,9 @@ func (n *renumberer) sharedBytes(r *tap.Request, knownBlocks int) int64 {
 	return known + int64(r.BlockSize/2)
 }
 
-// repeatedOutput returns how many tokens of the answer the next turn begins with. If its hit ends early, the client or the template has
-// changed the answer, such as by dropping its reasoning, or the engine's blocks are large. Only the cached part then counts.
+// repeatedOutput returns how many tokens of the response the next turn repeats. If that turn's hit
+// ends early, the client or the template has changed the response, such as by dropping its
+// reasoning, or the engine's blocks are large. Only the cached part then counts.
 func (e *earlier) repeatedOutput(next *Line) int {
 	hitEndsEarly := !next.Estimated && next.Cached > e.input-trace.UnitTokens && next.Cached < e.input+e.output/2
 	switch {

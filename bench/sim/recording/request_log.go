@@ -15,11 +15,13 @@ import (
 	"kvca/state/chain"
 )
 
-// requestLog reads JSON lines of request bodies with times, as LiteLLM and others log them. parse is called for each line, and reports
-// whether that is a request to keep. finish then gets one model's entries in the order of time, and names their units.
+// requestLog reads JSON lines of request bodies with times, as LiteLLM and others log them. parse
+// is called for each line, and reports whether that is a request to keep. finish then gets one
+// model's entries in the order of time, and assigns their unit IDs.
 //
-// A skipError leaves one line out, and its noLoad says that the line is no work for engines. An object is the members of a JSON object.
-// fieldNames has the names under which logs have each column.
+// A skipError leaves one line out, and its noLoad says that the line is no work for engines. An
+// object holds the fields of a JSON object. fieldNames has the names under which logs have each
+// column.
 type requestLog struct {
 	options Options
 	clock   clock
@@ -27,7 +29,7 @@ type requestLog struct {
 	groups  modelGroups
 }
 
-// detailsNames are the names of the part of a usage that counts cached tokens.
+// detailsNames are the names of the usage field that holds the cached token count.
 var detailsNames = []string{"prompt_tokens_details", "input_tokens_details"}
 
 func newRequestLog(o Options) *requestLog {
@@ -43,7 +45,7 @@ func (f *requestLog) parse(line []byte, e *entry) (keep bool, err error) {
 	return keep, damaged(err)
 }
 
-// readRequest is parse for the members of a line, or of a table's row.
+// readRequest is parse for the fields of a line, or of a table's row.
 func (f *requestLog) readRequest(members object, e *entry) (keep bool, err error) {
 	if !generates(members) {
 		return false, skipError{reason: "no engine was asked for a completion", noLoad: true}
@@ -83,7 +85,7 @@ func (f *requestLog) readRequest(members object, e *entry) (keep bool, err error
 	return true, nil
 }
 
-// isCut reports whether LiteLLM has left its mark in a text that it has shortened.
+// isCut reports whether the body contains the marker that LiteLLM leaves in a truncated text.
 func isCut(body object) bool {
 	return slices.ContainsFunc(promptMembers, func(name string) bool { return bytes.Contains(body[name], []byte("(litellm_truncated ")) })
 }
@@ -99,7 +101,8 @@ func whyNoPrompt(line object, e *entry) string {
 	return `no "messages", "prompt", "body" or "prompt_tokens"`
 }
 
-// generates is false for LiteLLM's lines of embeddings and the like, and for answers from its own cache.
+// generates is false for LiteLLM's lines of embeddings and the like, and for responses from its own
+// cache.
 func generates(line object) bool {
 	kind := line.text("call_type")
 	known := kind == "" || slices.ContainsFunc([]string{"completion", "responses", "messages"}, func(word string) bool { return strings.Contains(kind, word) })
@@ -125,7 +128,7 @@ func (f *requestLog) readTimes(line object, e *entry) (err error) {
 		return err
 	}
 	e.TTFT, err = since(fieldNames[firstTokenColumn])
-	if e.TTFT >= e.Duration || strings.EqualFold(line.text(fieldNames[streamColumn]...), "false") { // an unstreamed answer's first token is its end
+	if e.TTFT >= e.Duration || strings.EqualFold(line.text(fieldNames[streamColumn]...), "false") { // a non-streaming response's first token comes at its end
 		e.TTFT = 0
 	}
 	return err
@@ -144,14 +147,14 @@ func (f *requestLog) readUsage(line object, e *entry) error {
 	e.Input, faults[0] = usage.tokens(fieldNames[inputColumn]...)
 	e.Output, faults[1] = usage.tokens(fieldNames[outputColumn]...)
 	details := usage.child(detailsNames...)
-	if details == nil { // a spend log of LiteLLM has the answer only if it stores prompts
+	if details == nil { // LiteLLM's spend log has the response only if it stores prompts
 		details = line.child("metadata").child("usage_object").child(detailsNames...)
 	}
 	if details == nil {
 		details = usage
 	}
 	e.Cached, faults[2] = details.tokens(fieldNames[cachedColumn]...)
-	if read, _ := usage.tokens("cache_read_input_tokens"); read >= 0 && !usage.has("prompt_tokens") { // Anthropic counts them apart
+	if read, _ := usage.tokens("cache_read_input_tokens"); read >= 0 && !usage.has("prompt_tokens") { // Anthropic counts cached tokens separately
 		written, _ := usage.tokens("cache_creation_input_tokens")
 		e.Input += read + max(written, 0)
 		e.Cached = read
@@ -186,7 +189,7 @@ func (f *requestLog) finish(entries []*entry, r *Recording) error {
 	return nil
 }
 
-// nameByPrompts names the units of those requests that have a prompt, by its hashes.
+// nameByPrompts assigns unit IDs to the requests that have a prompt, from its hashes.
 func nameByPrompts(entries []*entry) {
 	var ids renumberer
 	for _, e := range entries { // requests without a prompt have the number of their line as their id
@@ -215,7 +218,8 @@ func (e *entry) renumber(ids *renumberer) {
 // bodyBlockBytes is the gateway's default block size.
 const bodyBlockBytes = 512
 
-// promptMembers are what a prompt is made of. A log that has them among its own members loses the others.
+// promptMembers are the JSON fields that make up a prompt. If a log has them at the top level of
+// its lines, all other fields are ignored.
 var promptMembers = []string{"messages", "prompt", "input", "system", "instructions", "tools", "tool_choice", "cache_salt", "chat_template_kwargs"}
 
 // bodyOf finds the request in a line of a log. The body is nil if the line has none.
@@ -228,14 +232,14 @@ func bodyOf(line object) (body object, endpoint cbr.Endpoint) {
 		}
 	}
 	body = make(object)
-	for _, source := range []object{line.child("model_parameters"), line} { // LiteLLM keeps the tools apart
+	for _, source := range []object{line.child("model_parameters"), line} { // LiteLLM logs the tools separately
 		for _, name := range promptMembers {
 			if source.has(name) {
 				body[name] = source[name]
 			}
 		}
 	}
-	if text := body["messages"]; len(text) > 0 && text[0] == '"' && !body.has("prompt") { // LiteLLM's place for a completion's prompt
+	if text := body["messages"]; len(text) > 0 && text[0] == '"' && !body.has("prompt") { // LiteLLM puts a completion's prompt here
 		body["prompt"] = text
 		delete(body, "messages")
 	}
@@ -245,7 +249,7 @@ func bodyOf(line object) (body object, endpoint cbr.Endpoint) {
 	return body, endpoint
 }
 
-// endpointOf guesses a body's endpoint from its members. It is cbr.Other without a prompt.
+// endpointOf guesses a body's endpoint from its fields. It is cbr.Other without a prompt.
 func endpointOf(body object) cbr.Endpoint {
 	switch hasMessages := len(body["messages"]) > len("[]") && body["messages"][0] == '['; {
 	case hasMessages && body.has("system"):
@@ -266,7 +270,8 @@ type bodyHasher struct {
 	hasher  chain.Hasher
 }
 
-// hash returns a request that has only its prompt. The error says why the gateway would refuse the body.
+// hash returns a request that has only its prompt. The error says why the gateway would reject the
+// body.
 func (h *bodyHasher) hash(body object, endpoint cbr.Endpoint, model string) (*tap.Request, error) {
 	body["model"], _ = json.Marshal(cmp.Or(model, "unnamed")) // a string: can't fail
 	text, err := json.Marshal(body)
@@ -287,7 +292,7 @@ func (h *bodyHasher) hash(body object, endpoint cbr.Endpoint, model string) (*ta
 // Bounds of a modelGroups.
 const maxGroupPairs, maxGroupNameBytes = 256, 256
 
-// modelGroups are the first pairs of a name that LiteLLM offers and the engines' model behind it.
+// modelGroups holds the first pairs seen of a LiteLLM model group and the engine model behind it.
 type modelGroups []modelGroup
 
 type modelGroup struct{ group, model string }
@@ -299,7 +304,8 @@ func (all *modelGroups) add(group, model string) {
 	}
 }
 
-// warnOfOthers warns if the engines of the recording's group also serve another one, whose requests are not played.
+// warnOfOthers warns if the engines of the recording's group also serve another one, whose requests
+// are not replayed.
 func (all modelGroups) warnOfOthers(r *Recording) {
 	for _, own := range all {
 		i := slices.IndexFunc(all, func(other modelGroup) bool { return other.model == own.model && other.group != own.group })

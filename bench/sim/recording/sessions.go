@@ -14,12 +14,14 @@ type turn struct {
 	continued bool
 }
 
-// joinSessions names the units of the turns that are not hashed. A turn begins with the one before it, and with its answer, as far as
-// it is long enough. It returns the entries that have no session, or one without further turns.
+// joinSessions assigns unit IDs to the turns that are not hashed. A turn is assumed to begin with
+// the previous turn's prompt and response, as far as it is long enough. It returns the entries that
+// have no session, or whose session has only one turn.
 //
-// Take a session whose turns have 10,000, 12,000 and 14,000 tokens, with 2,000, 0 and 12,500 of them cached. The first begins with a
-// system prompt of 2,000 tokens, which other sessions share. The second still begins with the first: its router missed that, and
-// another may not.
+// Take a session whose turns have 10,000, 12,000 and 14,000 tokens, with 2,000, 0 and 12,500 of
+// them cached. The first begins with a system prompt of 2,000 tokens, which other sessions share.
+// The second is still assumed to begin with the first: the recorded router missed the cache, but
+// another router may not.
 func joinSessions(entries []*entry, hasCachedTokens bool) (alone []*entry) {
 	cached := func(e *entry) int {
 		if hasCachedTokens {
@@ -71,8 +73,9 @@ func linkTurns(entries []*entry, cached func(*entry) int) []*turn {
 	return turns
 }
 
-// continuedTurn chooses among a session's latest turns, newest first, for a request with so many cached tokens. That is the newest,
-// unless the cached tokens point to another: an agent's sub-agents may have its session.
+// continuedTurn returns the turn that a request with the given cached tokens continues. latest has
+// the session's latest turns, newest first. The result is the newest, unless the cached tokens
+// point to another, since an agent's sub-agents may share its session.
 func continuedTurn(latest []*turn, cached int) *turn {
 	near := func(tokens int) bool { return cached > 0 && max(tokens-cached, cached-tokens) <= trace.UnitTokens }
 	i := slices.IndexFunc(latest, func(t *turn) bool { return !t.continued && (near(t.Input) || near(t.Input+t.Output)) })
@@ -82,7 +85,8 @@ func continuedTurn(latest []*turn, cached int) *turn {
 	return latest[max(i, 0)]
 }
 
-// repeatedTokens is 0 for a turn that is shorter than the one before: its client has dropped the oldest messages.
+// repeatedTokens returns how many tokens a turn repeats from the previous one. It is 0 for a
+// shorter turn, whose client has dropped the oldest messages.
 func (t *turn) repeatedTokens() int {
 	switch before := t.before; {
 	case before.Unanswered == "" && t.Input >= before.Input+before.Output:
@@ -96,7 +100,8 @@ func (t *turn) repeatedTokens() int {
 // missed reports whether the engine lacked some of what a later turn seems to repeat.
 func (t *turn) missed() bool { return t.Cached < t.repeatedTokens()-trace.UnitTokens }
 
-// missedOnlyTheEnding reports whether the engine lacked something, but no more than the last answer and the message before that.
+// missedOnlyTheEnding reports whether the engine lacked something, but no more than the last
+// response and the message before that.
 func (t *turn) missedOnlyTheEnding() bool {
 	kept := t.before
 	if kept.before != nil {
@@ -105,8 +110,9 @@ func (t *turn) missedOnlyTheEnding() bool {
 	return t.missed() && t.Cached >= kept.Input-trace.UnitTokens
 }
 
-// changeTheirEndings reports whether the clients seem to send the end of a turn back in another form, as when they drop a model's
-// reasoning. No router could then have had that end cached. A router's own misses reach further back at least half of the time.
+// changeTheirEndings reports whether the clients seem to send the end of a turn back in a modified
+// form, as when they drop a model's reasoning. No router could then have hit that end. Misses that
+// a router causes reach further back at least half of the time.
 func changeTheirEndings(turns []*turn) bool {
 	var endings, others int
 	for _, t := range turns {

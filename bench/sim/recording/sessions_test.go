@@ -9,7 +9,7 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// loggedTurn is a row of a table with sessions and cached tokens. Its answer has 256 tokens.
+// loggedTurn is a row of a table with sessions and cached tokens. Its response has 256 tokens.
 type loggedTurn struct {
 	session       string
 	input, cached int
@@ -36,7 +36,7 @@ func TestTurnsStayJoinedWhereTheirEngineHadNothingCached(t *testing.T) {
 	}
 }
 
-func TestCachedTokensTellOfASystemPromptThatSessionsShare(t *testing.T) {
+func TestCachedTokensRevealASharedSystemPrompt(t *testing.T) {
 	l := readTurns(t,
 		loggedTurn{"a", 10_240, 2048}, loggedTurn{"b", 5120, 2048}, loggedTurn{"", 3000, 2048}, loggedTurn{"a", 11_264, 0},
 		loggedTurn{"b", 4096, 2048}, // its client has dropped old messages
@@ -57,14 +57,14 @@ func TestEndingsThatAClientAlwaysChangesAreNotRepeated(t *testing.T) {
 	}
 }
 
-func TestCachedTokensTellAnAgentsTurnsFromThoseOfItsSubAgent(t *testing.T) {
+func TestCachedTokensSeparateAnAgentsTurnsFromItsSubAgents(t *testing.T) {
 	l := readTurns(t, loggedTurn{"a", 20_480, 0}, loggedTurn{"a", 4096, 0}, loggedTurn{"a", 22_528, 20_736}, loggedTurn{"a", 5120, 4352}).Lines
 	if agent, subAgent := sharedTokens(l[0], l[2]), sharedTokens(l[1], l[3]); agent != 20_736 || subAgent != 4352 || sharedTokens(l[2], l[3]) > 0 {
 		t.Errorf("the agent repeats %d tokens, and its sub-agent %d", agent, subAgent)
 	}
 }
 
-func TestSessionsOfOneRequestLeaveTheGuessToCachedTokens(t *testing.T) {
+func TestPrefixesOfSingleTurnSessionsAreGuessedFromCachedTokens(t *testing.T) {
 	r := readTurns(t, loggedTurn{"a", 10_240, 0}, loggedTurn{"b", 11_264, 10_496})
 	if shared := sharedTokens(r.Lines[0], r.Lines[1]); shared != 10_496 || !slices.Contains(r.Caveats, CaveatUpperBound) {
 		t.Errorf("%d tokens are shared, and the caveats are %q", shared, r.Caveats)

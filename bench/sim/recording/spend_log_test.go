@@ -10,8 +10,8 @@ import (
 	"kvca/proxy/status/observe/tap"
 )
 
-// spendRows are rows of LiteLLM_SpendLogs, under their header: two turns of a session, a failed request, an
-// embedding, and an answer from LiteLLM's own cache.
+// spendRows are rows of LiteLLM_SpendLogs, under their header: two turns of a session, a failed
+// request, an embedding, and a response from LiteLLM's own cache.
 func spendRows(storesPrompts bool) [][]string {
 	const day = "2026-12-01 14:00:"
 	usage := func(cached int) string {
@@ -96,11 +96,11 @@ func TestSpendTableWithoutCachedTokensJoinsSessions(t *testing.T) {
 	if l := mustRead(t, table, Options{}).Lines; sharedTokens(l[0], l[1]) < 640 {
 		t.Errorf("the turns are %+v and %+v", l[0], l[1])
 	}
-	ownSessions := strings.Replace(table, ",a,", ",z,", 1) // LiteLLM makes one up for a request without any
+	ownSessions := strings.Replace(table, ",a,", ",z,", 1) // LiteLLM generates a session ID for a request without one
 	wantWarnings(t, mustRead(t, ownSessions, Options{}), "does not say which prompts share a prefix")
 }
 
-func TestPageOfSpendLogsIsRefusedWithTheFilterForIt(t *testing.T) {
+func TestPageOfSpendLogsIsRejectedWithAJqHint(t *testing.T) {
 	for _, page := range []string{`{"data":[{"prompt_tokens":7}],"total":1}`, "{\n \"data\": []\n}"} {
 		if _, err := read(strings.NewReader(page), 0, Options{}); err == nil || !strings.Contains(err.Error(), "jq -c '.data[]'") {
 			t.Errorf("%s: %v", page, err)

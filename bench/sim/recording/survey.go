@@ -8,8 +8,8 @@ import (
 	"slices"
 )
 
-// survey is what the first pass over a file learns of its requests. Its memory does not grow with the file:
-// the buckets of a longer one are wider.
+// survey is the summary of a file's requests that the first pass builds, in time buckets. Its
+// memory does not grow with the file, because a longer file gets wider buckets.
 type survey struct {
 	models       map[string]*timeline
 	bucketMillis float64
@@ -33,7 +33,8 @@ const (
 type timeline struct {
 	requests int
 	buckets  map[float64]*bucket // by their start
-	// fewest and most are the sizes that its fleet had, 0 if the file does not say.
+	// fewest and most are the smallest and the largest size of the model's fleet, or 0 if the file
+	// does not say.
 	fewest, most int
 }
 
@@ -123,10 +124,10 @@ func (t *timeline) fleetAt(ms float64) (fleet *Fleet) {
 // part says which of a model's requests are kept.
 type part struct {
 	model               string
-	from, to            float64 // ms; to is left out
+	from, to            float64 // in ms; to is exclusive
 	firstLine, lastLine int
 	maxBytes            int64
-	// partial says that memory holds only the peak of the wanted requests.
+	// partial says that memory holds only the peak of the requested requests.
 	partial bool
 }
 

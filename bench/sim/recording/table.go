@@ -28,8 +28,9 @@ type table struct {
 	header    []string // nil until it is found
 	positions [columnCount]int
 	burstGPT  bool
-	// log reads the rows of a table that describes answers too, as JSON lines with memberNames. It is nil for tables of
-	// arrivals and lengths, which have millions of rows and take a quicker path.
+	// log parses the rows of a table that also describes responses, by converting them to JSON
+	// objects with the keys in memberNames. It is nil for tables of only arrivals and lengths,
+	// which have millions of rows and take a faster path.
 	log         *requestLog
 	memberNames []string
 }
@@ -62,9 +63,9 @@ func (f *table) parseRow(line []byte, e *entry) (keep bool, err error) {
 	switch {
 	case err != nil:
 		return false, err
-	case strings.Join(cells, "") == "", slices.Equal(cells, f.header): // joined files repeat their header
+	case strings.Join(cells, "") == "", slices.Equal(cells, f.header): // concatenated files repeat their header
 		return false, nil
-	case len(cells) <= slices.Max(f.positions[:sessionColumn]): // a required column or the model is cut off
+	case len(cells) <= slices.Max(f.positions[:sessionColumn]): // a required column or the model is missing
 		return false, shortRowError{len(cells), len(f.header)}
 	case strings.Join(cells[min(len(f.header), len(cells)):], "") != "":
 		return false, fmt.Errorf("it has %d cells: want the %d of the header", len(cells), len(f.header))
@@ -77,7 +78,7 @@ func (f *table) parseRow(line []byte, e *entry) (keep bool, err error) {
 	return true, f.readRow(cells, e)
 }
 
-// members returns a row as the object that an export as JSON would have.
+// members converts a row to the object that a JSON export would have.
 func (f *table) members(cells []string) object {
 	members := make(object)
 	for position, cell := range cells[:min(len(cells), len(f.header))] {
@@ -121,7 +122,7 @@ func (f *table) readRow(cells []string, e *entry) error {
 	if position := f.positions[modelColumn]; position >= 0 {
 		e.Model = strings.Clone(cells[position])
 	}
-	if seconds, err := strconv.ParseFloat(cmp.Or(f.cell(cells, elapsedColumn), "0"), 64); f.burstGPT && err == nil && seconds > 0 { // the unit of others is unknown
+	if seconds, err := strconv.ParseFloat(cmp.Or(f.cell(cells, elapsedColumn), "0"), 64); f.burstGPT && err == nil && seconds > 0 { // the unit is unknown for other formats
 		e.Duration = min(1000*seconds, maxMillis)
 	}
 	switch {
@@ -129,7 +130,7 @@ func (f *table) readRow(cells []string, e *entry) error {
 		return skipError{reason: "no prompt tokens"}
 	case output == "":
 		e.remark = "without output tokens: the response is assumed to be as long as the others"
-	case e.Output == 0 && f.burstGPT: // its mark for a failed request
+	case e.Output == 0 && f.burstGPT: // BurstGPT's marker for a failed request
 		e.Unanswered = tap.Failed
 	default:
 		e.Output = max(e.Output, 1)
@@ -137,13 +138,14 @@ func (f *table) readRow(cells []string, e *entry) error {
 	return nil
 }
 
-// findHeader takes the line as the header if it names the columns with some separator.
+// findHeader accepts the line as the header if it has the required columns with one of the
+// separators.
 func (f *table) findHeader(line []byte) error {
 	for _, separator := range ",;\t|" {
 		cells := splitHeader(line, separator)
 		positions, twice := positionsOf(cells)
 		if missing := slices.Index(positions[:modelColumn], -1); missing >= 0 {
-			if !slices.Contains(positions[missing+1:modelColumn], -1) { // the others are there
+			if !slices.Contains(positions[missing+1:modelColumn], -1) { // the other required columns are present
 				return fmt.Errorf("the header lacks a column such as %s: rename the one that has it", usualNames[missing])
 			}
 			continue
@@ -165,7 +167,7 @@ func (f *table) findHeader(line []byte) error {
 	return nil
 }
 
-// chooseReader sets log, if the header calls for it.
+// chooseReader sets log if the header has columns that describe responses.
 func (f *table) chooseReader() {
 	switch {
 	case isSpendLog(f.header):
@@ -239,7 +241,7 @@ const maxRowLines = 10_000
 type rowSource struct {
 	text   *text
 	unread []byte
-	// taken are the lines behind the row's first one, and bytes their size.
+	// taken are the row's lines after its first, and bytes is their size.
 	taken []savedLine
 	bytes int
 }
@@ -251,7 +253,7 @@ func (s *rowSource) Read(p []byte) (int, error) {
 		}
 		line, err := s.text.next()
 		if err != nil {
-			return 0, io.EOF // the text repeats its error
+			return 0, io.EOF // text.next will return the error again
 		}
 		saved := s.text.save(line)
 		s.taken = append(s.taken, saved)
@@ -263,8 +265,9 @@ func (s *rowSource) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// readCells returns the cells of the row that begins with the text's latest line. A row of several lines must have
-// width cells. If it is damaged, its further lines are given back, since an open quote may have swallowed whole rows.
+// readCells returns the cells of the row that begins with the text's latest line. A row of several
+// lines must have width cells. If it is damaged, its further lines are pushed back to be read
+// again, since an open quote may have swallowed whole rows.
 func readCells(t *text, line []byte, separator rune, width int) ([]string, error) {
 	if !bytes.ContainsRune(line, '"') {
 		return trimCells(strings.Split(string(line), string(separator))), nil

@@ -10,7 +10,7 @@ import (
 func TestTablesAndJSONLinesShareTheirFields(t *testing.T) {
 	var table, lines strings.Builder
 	table.WriteString("TS,Num Prefill Tokens,output_tokens,cached_tokens,Completion Start Time,end_time\n")
-	lines.WriteString("\n") // ids are the numbers of lines
+	lines.WriteString("\n") // aligns the line numbers, which serve as IDs
 	for i := range 5 {
 		start := 1_790_000_000.125 + 7.25*float64(i)
 		fields := []any{start, 512 * (i + 1), 100, 512 * i, start + 0.5, start + 3}

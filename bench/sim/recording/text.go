@@ -18,29 +18,29 @@ type text struct {
 	in *bufio.Reader
 	// lineEnd is a carriage return for a file without line feeds, as spreadsheets on a Mac save it.
 	lineEnd byte
-	// size is the file's, 0 if it is unknown or only a part will be read.
+	// size is the file's size, or 0 if it is unknown or only a part will be read.
 	size           int64
 	file, unpacked countingReader
 	number         int // of the latest line, from 1
 	// unfinished says that the latest line ends the file without a line break.
 	unfinished bool
 	long       []byte // holds a line that exceeds the buffer
-	// again has the lines that were given back. They come before the lines of in, of which so many
-	// were read.
+	// again has the lines that were pushed back, which are returned before further lines of in.
+	// read counts the lines that were read from in.
 	again []savedLine
 	read  int
-	err   error // that has ended the reading
+	err   error // the error that ended the reading
 }
 
 // Bounds of a file that is read.
 const (
 	maxLineBytes = 64 << 20
-	// A file that unpacks to more than maxPacking times its size may have only so much text and so many lines.
-	// Recordings and logs unpack to less than 30 times.
+	// A file with a compression ratio above maxPacking is limited to maxPackedText bytes and
+	// maxPackedLines lines. Recordings and logs have ratios below 30.
 	maxPacking     = 100
 	maxPackedText  = 16 << 30
 	maxPackedLines = 16 << 20
-	// sampleBytes is how much text shows whether the whole file will stay within those.
+	// sampleBytes is the amount of text from which the whole file's size is extrapolated.
 	sampleBytes = 16 << 20
 )
 
@@ -59,7 +59,7 @@ func (c *countingReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// savedLine is a copy of a line, with what the text said of it.
+// savedLine is a copy of a line, with its number and state.
 type savedLine struct {
 	text       []byte
 	number     int
@@ -71,7 +71,7 @@ func (t *text) save(line []byte) savedLine {
 	return savedLine{bytes.Clone(line), t.number, t.unfinished}
 }
 
-// rewind makes a line the latest one again, and gives back those that were read behind it.
+// rewind makes a line the latest one again, and pushes back the lines that were read after it.
 func (t *text) rewind(latest savedLine, behind []savedLine) {
 	t.number, t.unfinished = latest.number, latest.unfinished
 	if len(behind) > 0 {
@@ -98,8 +98,8 @@ func Decode(file io.Reader) io.Reader {
 	return transform.NewReader(file, unicode.BOMOverride(transform.Nop))
 }
 
-// next returns the next line that is not blank, without its line break. It is valid until the next call.
-// The error is io.EOF at the end, and any error comes again at later calls.
+// next returns the next line that is not blank, without its line break. It is valid until the next
+// call. The error is io.EOF at the end, and any error is returned again by later calls.
 func (t *text) next() (line []byte, err error) {
 	if len(t.again) > 0 {
 		saved := t.again[0]
@@ -119,7 +119,7 @@ func (t *text) nextUnread() ([]byte, error) {
 		t.read++
 		line, err := t.readLine()
 		t.unfinished = err == io.EOF
-		line = bytes.TrimPrefix(line, []byte("\ufeff")) // joined files have several marks
+		line = bytes.TrimPrefix(line, []byte("\ufeff")) // concatenated files have several byte order marks
 		switch {
 		case err == io.ErrUnexpectedEOF:
 			return nil, errCutOff
@@ -163,8 +163,9 @@ func (t *text) start() []byte {
 	return start
 }
 
-// checkPacking refuses a crafted file as soon as its start shows it: one that is packed more tightly than any
-// traffic, and would take long to read. requestBytes is the memory that its requests so far would take.
+// checkPacking rejects a decompression bomb as soon as its start reveals it: a file that is
+// compressed more tightly than any real traffic, and would take long to read. requestBytes is the
+// memory that its requests so far would take.
 func (t *text) checkPacking(requestBytes int64) error {
 	if t.unpacked.bytes < sampleBytes || t.unpacked.bytes <= maxPacking*t.file.bytes {
 		return nil

@@ -15,9 +15,9 @@ import (
 	"kvca/router/fleet"
 )
 
-// Writer turns the nodes' batches into a trace. Times count from the recording's start. The recorder polls the nodes, and each
-// answers with a batch of its finished requests. A cursor says how far a node has been read, and its Boot changes when that node
-// restarts.
+// Writer turns the nodes' batches into a trace. Times count from the recording's start. The
+// recorder polls the nodes, and each responds with a batch of its finished requests. A cursor says
+// how far a node has been read, and its Boot changes when that node restarts.
 type Writer struct {
 	// Cursors is the body of the next poll.
 	Cursors map[string]tap.Cursor
@@ -29,7 +29,7 @@ type Writer struct {
 	out       *bufio.Writer // keeps its first error
 	fleetOf   func(model string) Fleet
 	models    map[string]*model
-	gateway   Fleet                    // the members that the batches tell
+	gateway   Fleet                    // the gateway's settings, which the batches report
 	offsets   map[string]time.Duration // from a node's clock to the recording's
 	held      []*tap.Request
 	heldBytes int
@@ -44,7 +44,7 @@ const (
 	maxHeldBytes = 512 << 20
 )
 
-// writeBytes is the most that one write to the file takes.
+// writeBytes is the size of the write buffer.
 const writeBytes = 64 << 10
 
 // model is what a Writer knows of one model.
@@ -68,8 +68,8 @@ func NewWriter(out io.Writer, fleetOf func(model string) Fleet) *Writer {
 	}
 }
 
-// Add takes the answer to a poll that came at that time, and reports whether a node has more. Its
-// errors come from out.
+// Add processes the response to a poll, which arrived at now, and reports whether a node has more
+// requests. It fails only if writing fails.
 func (w *Writer) Add(batches map[string]*tap.Batch, now time.Duration) (more bool, err error) {
 	if len(w.Cursors) > 2*len(batches)+8 { // nodes that come and go under new names
 		maps.DeleteFunc(w.Cursors, func(node string, _ tap.Cursor) bool { return batches[node] == nil })
@@ -79,7 +79,7 @@ func (w *Writer) Add(batches map[string]*tap.Batch, now time.Duration) (more boo
 		if b == nil {
 			continue
 		}
-		if offset := now - b.Now; b.Cursor.Boot != w.Cursors[node].Boot || offset < w.offsets[node] { // the fastest answer is the most exact
+		if offset := now - b.Now; b.Cursor.Boot != w.Cursors[node].Boot || offset < w.offsets[node] { // the fastest response gives the most exact offset
 			w.offsets[node] = offset
 		}
 		w.Cursors[node], w.Lost, more = b.Cursor, w.Lost+b.Lost, more || b.More
@@ -145,7 +145,8 @@ func (w *Writer) writeUpTo(at time.Duration) error {
 
 func (w *Writer) line(r *tap.Request) *Line {
 	m := w.models[r.Model]
-	// A request that was refused, abandoned or failed still counts as demand. It gets the length of one of the model's recent answers.
+	// A request that was rejected, abandoned or failed still counts as demand. It gets the length
+	// of one of the model's recent responses.
 	if r.Unanswered != "" {
 		r.Chunks = max(r.Chunks, int64(m.answers.draw(w.ids.lastRequest)))
 		r.OutputTokens = -1
