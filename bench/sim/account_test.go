@@ -18,12 +18,13 @@ var (
 	accountNodes = flag.Int("account-nodes", 3, "nodes of that study")
 )
 
-// auditor stands before the product's gateway. It looks into all engines at each decision, and sums
-// up the true accounts beside the accounts of the router.
+// auditor wraps the product's gateway. At each routing decision it inspects all engines, and sums
+// up the true causes of cache misses (truth) next to the router's own accounting (told).
 type auditor struct {
 	gateway
 	sim *simulation
-	// computed is an endless cache. It has when each unit was last computed or hit, and -1 while it has only been sent.
+	// computed models an infinite cache. It holds the time at which each unit was last computed or
+	// hit, or -1 if the unit has only been sent.
 	computed map[uint64]time.Duration
 	running  []*engine.Engine
 	stopped  []stoppedEngine
@@ -38,7 +39,8 @@ type stoppedEngine struct {
 	at time.Duration
 }
 
-// trueReach is how many leading units of a prompt were in each place at its decision.
+// trueReach is how many leading units of a prompt were cached when it was routed: on the chosen
+// engine, on any eligible engine, on a stopped engine, and in the infinite cache.
 type trueReach struct{ here, eligible, gone, seen int }
 
 func newAuditor(s *simulation) *auditor {
@@ -59,7 +61,7 @@ func (a *auditor) route(j *job, then decided) {
 func (a *auditor) reachOf(j *job, backend int) (r trueReach) {
 	names := j.request.Names[:(j.request.PromptTokens-1)/trace.UnitTokens] // the last token is always computed
 	layout := a.sim.cfg.layout()
-	r.seen = layout.unitsOf(a.send(j.request.Names, len(names)) * trace.UnitTokens / layout.blockTokens()) // a hit ends with a block
+	r.seen = layout.unitsOf(a.send(j.request.Names, len(names)) * trace.UnitTokens / layout.blockTokens()) // a hit ends on a block boundary
 	if first, isRetry := a.reaches[j]; isRetry {
 		r.seen = first.seen
 	}
@@ -79,7 +81,8 @@ func (a *auditor) reachOf(j *job, backend int) (r trueReach) {
 	return r
 }
 
-// send puts a prompt into the endless cache, and returns how many of its first most units were there.
+// send adds a prompt to the infinite cache, and returns how many of its leading units were already
+// there, up to most.
 func (a *auditor) send(names []uint64, most int) (seen int) {
 	for i, name := range names {
 		if _, known := a.computed[name]; !known {
@@ -122,7 +125,7 @@ func (a *auditor) end(j *job) {
 	if !j.answered {
 		return
 	}
-	if a.sim.cfg.Layout == FullAttention { // other layouts leave no checkpoint in an answer, however large the cache is
+	if a.sim.cfg.Layout == FullAttention { // other layouts leave no checkpoint in a response, however large the cache is
 		a.compute(j.request.Answer)
 	}
 	addAccount(&a.told, ticket.Account(int64(j.request.PromptTokens), int64(j.reported), 0))
@@ -159,7 +162,7 @@ func addAccount(sum *ticket.Account, a ticket.Account) {
 	sum.Lost += a.Lost
 }
 
-// points are parts of all prompt tokens, in percent.
+// points are percentages of all prompt tokens.
 type points struct{ allows, evicted, elsewhere, lost float64 }
 
 func pointsOf(a ticket.Account) points {
@@ -167,7 +170,8 @@ func pointsOf(a ticket.Account) points {
 	return points{percent(a.Cached + a.Missed()), percent(a.Evicted), percent(a.Elsewhere), percent(a.Lost)}
 }
 
-// audit plays a trace, and fails the test if the router's account is off by more than so many points. It returns the truth.
+// audit replays a trace, and fails the test if the router's accounting of cache misses is off by
+// more than tolerance percentage points. It returns the true figures.
 func audit(t *testing.T, cfg Config, tr *trace.Trace, tolerance float64) points {
 	t.Helper()
 	cfg.Policy = "cost"
@@ -181,7 +185,7 @@ func audit(t *testing.T, cfg Config, tr *trace.Trace, tolerance float64) points 
 		t.Fatal(err)
 	}
 	truth, told := pointsOf(a.truth), pointsOf(a.told)
-	if cfg.Layout != FullAttention { // the auditor can't tell a missing checkpoint, which the account calls lost, from an eviction
+	if cfg.Layout != FullAttention { // the auditor can't distinguish an eviction from a missing checkpoint, which the router counts as lost
 		told.evicted += told.lost - truth.lost
 		told.lost = truth.lost
 	}
@@ -205,7 +209,7 @@ func audit(t *testing.T, cfg Config, tr *trace.Trace, tolerance float64) points 
 	return truth
 }
 
-// fleetOf returns engines of the 8B profile whose caches hold so many tokens.
+// fleetOf returns the configuration for engines of the 8B profile with the given cache size.
 func fleetOf(t *testing.T, backends, cacheTokens int, seed uint64) Config {
 	profile, err := engine.ProfileNamed("8b")
 	if err != nil {
@@ -215,7 +219,7 @@ func fleetOf(t *testing.T, backends, cacheTokens int, seed uint64) Config {
 	return Config{Backends: backends, Profile: profile, Seed: seed, Delay: 250 * time.Microsecond}
 }
 
-// restarts returns n restarts of the backends in turn.
+// restarts returns n restarts that cycle through the backends.
 func restarts(n, backends int, every time.Duration) (list []Disturbance) {
 	for i := range n {
 		list = append(list, Disturbance{At: time.Duration(i+1) * every, Kind: RestartBackend, Target: i % backends, Down: every / 4})
@@ -223,7 +227,7 @@ func restarts(n, backends int, every time.Duration) (list []Disturbance) {
 	return list
 }
 
-func TestAccountAgreesWithTruth(t *testing.T) {
+func TestCacheMissAccountingMatchesTheEngines(t *testing.T) {
 	longtest.SkipIfShort(t)
 	chats := trace.Tenants(trace.TenantOptions{Seed: 5, Tenants: 30, SystemTokens: 4000, Rate: 3, Duration: 90 * time.Second, Think: 10 * time.Second})
 	for _, nodes := range []int{1, 3} {
@@ -237,7 +241,7 @@ func TestAccountAgreesWithTruth(t *testing.T) {
 }
 
 // Shared prompts stay in idle slots of other servers until a burst fills all slots and overwrites the conversations.
-func TestAccountAgreesWithTruthOnSlots(t *testing.T) {
+func TestCacheMissAccountingMatchesEnginesWithSlots(t *testing.T) {
 	longtest.SkipIfShort(t)
 	chats := trace.TenantOptions{Seed: 5, Tenants: 20, SystemTokens: 8000, Rate: 3, Duration: 100 * time.Second}
 	burst := trace.BurstOptions{Background: chats, At: time.Minute, Over: 2 * time.Second, Requests: 200, PrefixTokens: 12_000, QuestionTokens: 200, OutputTokens: 200}
@@ -249,7 +253,7 @@ func TestAccountAgreesWithTruthOnSlots(t *testing.T) {
 	}
 }
 
-// auditedLoad is a workload of the study, with a roomy and a small size of its caches in tokens.
+// auditedLoad is a workload of the study, with a large and a small cache size in tokens.
 type auditedLoad struct {
 	name         string
 	trace        *trace.Trace

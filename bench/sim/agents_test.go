@@ -59,9 +59,9 @@ func TestSessionsKeepTheirEngineAtAnyNodeAfterAPause(t *testing.T) {
 	}
 }
 
-// Peers learn a prompt when it is routed and its own node when it is answered, so after a
-// long prefill it would expire earlier at the peers.
-func TestPeersKeepAPromptAsLongAsItsOwnNode(t *testing.T) {
+// Peers record a prompt when it is routed, but the routing node records it when the response
+// begins. After a long prefill, the entry would therefore expire earlier at the peers.
+func TestPeersKeepAPromptAsLongAsTheRoutingNode(t *testing.T) {
 	longtest.SkipIfShort(t)
 	tr := pausingAgents(8, 100_000, 50*time.Second, time.Second, time.Second)
 	cfg := Config{Policy: "two-phase", Nodes: 4, Backends: 8, Profile: engine.Profile70B, Delay: time.Millisecond, TTL: time.Minute}
@@ -70,7 +70,7 @@ func TestPeersKeepAPromptAsLongAsItsOwnNode(t *testing.T) {
 	}
 }
 
-func TestWarmFirstShortensSessionsWhenCachesAreTooSmall(t *testing.T) {
+func TestQueueingCachedRequestsFirstShortensSessionsWhenCachesAreTooSmall(t *testing.T) {
 	longtest.SkipIfShort(t)
 	tr := pausingAgents(12, 100_000, make([]time.Duration, 6)...)
 	cfg := Config{Policy: "cost", Profile: engine.Profile70B, MaxActive: 2}

@@ -9,14 +9,14 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// answered is a request of 100 tokens with an answer of that many.
+// answered returns a request with 100 prompt tokens and the given number of output tokens.
 func answered(number uint64, tokens int) trace.Request {
 	r := prompt(number, 100)
 	r.OutputTokens = tokens
 	return r
 }
 
-func TestFiguresOfWholeAnswersByHand(t *testing.T) {
+func TestEndToEndFiguresMatchAManualCalculation(t *testing.T) {
 	_, r := play(t, Config{Policy: "cost", Profile: round}, singles(time.Second, answered(1, 1), answered(2, 11), answered(3, 51)))
 	const first = 1.5e-3 + 10e-3 + 100*10e-6 // three hops, a step and the prompt
 	if !near(r.LastToken.Mean, first+0.2) || !near(r.LastToken.P90, first+0.5) || r.AnswerS != r.LastToken.Mean {
@@ -27,7 +27,7 @@ func TestFiguresOfWholeAnswersByHand(t *testing.T) {
 	}
 }
 
-func TestUnstreamedAnswerBeginsAtItsEnd(t *testing.T) {
+func TestNonStreamingTTFTEqualsItsEndToEndLatency(t *testing.T) {
 	for _, cfg := range []Config{{Policy: "cost"}, {Policy: "cost", Nodes: 3}, {Policy: "dynamo"}, {Policy: "oracle"}} {
 		cfg.Profile, cfg.Unstreamed = round, true
 		_, r := play(t, cfg, singles(time.Second, answered(1, 11), answered(2, 51)))
@@ -37,7 +37,7 @@ func TestUnstreamedAnswerBeginsAtItsEnd(t *testing.T) {
 	}
 }
 
-func TestUnstreamedRequestSaysSoToTheRouter(t *testing.T) {
+func TestRouterSeesThatARequestIsNonStreaming(t *testing.T) {
 	tr := singles(0, answered(1, 11))
 	s, _ := play(t, Config{Policy: "cost", Profile: round, Unstreamed: true}, tr)
 	j := &job{request: &tr.Sessions[0].Requests[0], session: &session{Session: &tr.Sessions[0]}}
@@ -46,7 +46,7 @@ func TestUnstreamedRequestSaysSoToTheRouter(t *testing.T) {
 	}
 }
 
-func TestOnlyAnUnstreamedAnswerIsRetriedAfterItsFirstToken(t *testing.T) {
+func TestOnlyANonStreamingRequestIsRetriedAfterItsFirstToken(t *testing.T) {
 	for unstreamed, failed := range map[bool]int{false: 2, true: 0} {
 		cfg := Config{Policy: "round-robin", Backends: 2, Profile: round, Unstreamed: unstreamed}
 		cfg.Disturb = []Disturbance{{At: time.Second, Kind: RestartBackend, Down: time.Hour}}
@@ -88,7 +88,7 @@ func TestScrapeCountsNoneOfTheNodesOwnRequestsAsBypassing(t *testing.T) {
 	}
 }
 
-func TestOracleEndsLongAnswersNoLaterThanLeastRequest(t *testing.T) {
+func TestOracleFinishesLongResponsesNoLaterThanLeastRequest(t *testing.T) {
 	longtest.SkipIfShort(t)
 	o := trace.SharedDocument
 	o.Requests = 300

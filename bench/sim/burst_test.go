@@ -13,10 +13,12 @@ import (
 // batch describes requests that arrive together. Lengths are in tokens.
 type batch struct {
 	prompts, copies int
-	// All requests of a batch share system, the copies of a prompt share prompt, and own is unique.
+	// All requests of a batch share the system tokens, the copies of one prompt also share the
+	// prompt tokens, and the own tokens are unique to each request.
 	system, prompt, own int
 	within              time.Duration
-	// knownExcess is by how much 16 nodes may miss the promised tokens, as a share of one node's.
+	// knownExcess is the extra tolerance for the tokens that 16 nodes compute, as a fraction of
+	// what one node computes.
 	knownExcess float64
 }
 
@@ -48,7 +50,7 @@ func TestManyNodesPlaceBatchesAsOneNode(t *testing.T) {
 	b.checkAgainstOneNode(t, []int{8}, []time.Duration{time.Millisecond})
 }
 
-func TestStudyManyNodesPlaceBatchesAsOneNode(t *testing.T) {
+func TestStudyManyNodesRouteBatchesAsWellAsOneNode(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	const ms = time.Millisecond
 	for _, c := range []struct {
@@ -61,7 +63,8 @@ func TestStudyManyNodesPlaceBatchesAsOneNode(t *testing.T) {
 		{"copies with different ends", batch{prompts: 16, copies: 8, prompt: 8192, own: 256, within: 20 * ms}},
 		{"copies after a new system prompt", batch{prompts: 16, copies: 8, system: 2048, prompt: 4096, within: 20 * ms}},
 		{"short copies, one a millisecond", batch{prompts: 64, copies: 8, system: 2048, prompt: 768, within: 512 * ms}},
-		// A known miss: over 20 seeds, 16 nodes 1 ms apart compute 1.03 to 1.18 times the tokens.
+		// This case is known to miss the limit: over 20 seeds, 16 nodes 1 ms apart compute 1.03 to
+		// 1.18 times the tokens.
 		{"32 questions on one document", batch{prompts: 1, copies: 32, prompt: 8192, own: 256, within: 5 * ms, knownExcess: 0.1}},
 		{"256 questions on one document", batch{prompts: 1, copies: 256, prompt: 8192, own: 256, within: 5 * ms}},
 		{"256 prompts in 5 ms", batch{prompts: 256, copies: 1, prompt: 1024, within: 5 * ms}},
@@ -75,7 +78,8 @@ func TestStudyManyNodesPlaceBatchesAsOneNode(t *testing.T) {
 	}
 }
 
-// checkAgainstOneNode plays the batch on clusters of each size and delay.
+// checkAgainstOneNode runs the batch on clusters of each size and delay, and compares their
+// computed tokens and TTFT p99 with a single node's.
 func (b batch) checkAgainstOneNode(t *testing.T, sizes []int, delays []time.Duration) {
 	const limit = 1.1
 	cfg := Config{Policy: "cost", Backends: 8, Profile: engine.Profile70B, Seed: 1}

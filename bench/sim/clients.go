@@ -10,37 +10,37 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// clients hold the trace's sessions: each request goes to a random node of those
-// that are up, when the answer that it waits for is there.
+// clients run the trace's sessions. Each request is sent to a random node that is up, once the
+// response that it waits for has ended.
 type clients struct {
 	sim      *simulation
 	trace    *trace.Trace
 	rand     *rand.Rand
 	up       []bool        // by node
-	next     int           // session that starts next
-	stage    int           // that it belongs to
+	next     int           // the session that starts next
+	stage    int           // the current stage
 	base     time.Duration // when that stage began
-	open     int           // sessions that go on
+	open     int           // sessions in progress
 	mostOpen int
-	left     int // requests that are not over
+	left     int // requests that have not ended
 	lastJob  uint64
-	live     map[*job]struct{} // sent and not over
+	live     map[*job]struct{} // requests in flight
 }
 
-// session is one session of the trace under way.
+// session is a session of the trace that is in progress.
 type session struct {
 	*trace.Session
 	number uint64
 	stage  int
 	began  time.Duration
 	left   int
-	served []int // by request: the backend that answered, or none
+	served []int // by request: the backend that served it, or none
 	// openings has, by request, the first request of its conversation.
 	openings []*trace.Request
 }
 
-// clientTimeout is how long a client looks for a node before it gives up, and clientRetryPause
-// the time between two looks.
+// clientTimeout is how long a client tries to find a node that is up, and clientRetryPause is the
+// time between two attempts.
 const (
 	clientTimeout    = time.Minute
 	clientRetryPause = time.Second
@@ -57,8 +57,8 @@ func newClients(s *simulation, t *trace.Trace) *clients {
 	return c
 }
 
-// begin starts the first sessions: one, which starts the next in its time, or as
-// many as there are lanes.
+// begin starts the first sessions. In an open loop, it schedules one session, which then schedules
+// the next. In a closed loop, it starts one session per lane.
 func (c *clients) begin() {
 	if c.trace.Lanes == 0 {
 		c.await()
@@ -69,7 +69,7 @@ func (c *clients) begin() {
 	}
 }
 
-// await lets the next session of the stage start in its time.
+// await schedules the stage's next session at its start time.
 func (c *clients) await() {
 	if c.next == c.stageEnd() {
 		return
@@ -80,7 +80,7 @@ func (c *clients) await() {
 	})
 }
 
-// stageEnd is the place of the session that begins the next stage.
+// stageEnd returns the index of the first session of the next stage.
 func (c *clients) stageEnd() int {
 	if c.stage < len(c.trace.Stages) {
 		return c.trace.Stages[c.stage]
@@ -88,7 +88,8 @@ func (c *clients) stageEnd() int {
 	return len(c.trace.Sessions)
 }
 
-// nextStage begins when all requests of the one before are over.
+// nextStage starts the next stage after the trace's pause. All requests of the previous stage must
+// have ended.
 func (c *clients) nextStage() {
 	c.stage++
 	c.sim.loop.after(c.trace.Pause, func() {
@@ -118,7 +119,8 @@ func (c *clients) startNext() {
 	c.follow(s, -1)
 }
 
-// follow sends the requests that wait for the answer to request i of a session, or for its start if i is -1.
+// follow schedules the requests that wait for the response to request i of a session, or for the
+// session's start if i is -1.
 func (c *clients) follow(s *session, i int) {
 	for k := i + 1; k < len(s.Requests); k++ {
 		if r := &s.Requests[k]; r.After == i {
@@ -145,8 +147,9 @@ func (c *clients) send(j *job) {
 	c.sim.try(j)
 }
 
-// resend sends a request to some node, the first time and whenever that node turns out to be down. Raising j.leg cancels the events that
-// simulation.later has planned for the earlier attempt.
+// resend sends a request to a random node, both the first time and whenever the node turns out to
+// be down. Incrementing j.leg cancels the events that simulation.later has scheduled for the
+// earlier attempt.
 func (s *simulation) resend(j *job) {
 	j.leg++
 	j.backend, j.tried, j.ticket = none, nil, nil
@@ -161,7 +164,7 @@ func (s *simulation) resend(j *job) {
 	s.later(j, clientRetryPause, func() { s.resend(j) })
 }
 
-// pick is a random node that is up.
+// pick returns a random node that is up, or none.
 func (c *clients) pick() int {
 	n := 0
 	for _, up := range c.up {
@@ -184,13 +187,13 @@ func (c *clients) pick() int {
 	return none
 }
 
-// at lists the requests that a node has, in the order in which they were sent.
+// at lists the requests in flight at a node, in the order in which they were sent.
 func (c *clients) at(node int) []*job {
 	list := slices.SortedFunc(maps.Keys(c.live), func(a, b *job) int { return cmp.Compare(a.number, b.number) })
 	return slices.DeleteFunc(list, func(j *job) bool { return j.node != node })
 }
 
-// over is the end of a request as its client sees it: answered, or failed. Those
+// over handles the end of a request at its client, whether it succeeded or failed. The requests
 // that waited for it are sent either way.
 func (s *simulation) over(j *job) {
 	j.leg++
@@ -214,8 +217,8 @@ func (s *simulation) over(j *job) {
 	}
 }
 
-// ended starts what waits for the end of a session: another one in a closed loop,
-// the next stage where it was the last of its own.
+// ended handles the end of a session. In a closed loop, it starts another session. Otherwise it
+// starts the next stage if this was the stage's last session.
 func (c *clients) ended() {
 	switch {
 	case c.trace.Lanes > 0:
@@ -225,12 +228,12 @@ func (c *clients) ended() {
 	}
 }
 
-// ClientResult is what became of the requests of one kind of client that had a whole answer.
+// ClientResult summarizes the successful requests of one kind of client.
 type ClientResult struct {
 	// TTFT and LastToken count from the arrival at a gateway.
 	TTFT      Distribution `json:"ttft_s"`
 	LastToken Distribution `json:"last_token_s"`
-	// DurationS is from the arrival of the first request to the end of the last answer.
+	// DurationS is from the arrival of the first request to the end of the last response.
 	DurationS float64 `json:"duration_s"`
 }
 
@@ -242,7 +245,8 @@ type clientTimes struct {
 	from, to          time.Duration
 }
 
-// add counts a request whose answer has ended at now, unless the trace names no kind of client for it.
+// add counts a request whose response has ended at now, unless the trace gives it no kind of
+// client.
 func (f *clientFigures) add(j *job, now time.Duration) {
 	name := j.request.Client
 	if name == "" {

@@ -17,29 +17,29 @@ import (
 	"kvca/state/ledger"
 )
 
-// productCluster is the product on many nodes: each a router, a ledger, a block map and a
-// cluster.SimNode, with a network of the simulation between them.
+// productCluster is KVCA on several nodes. Each node has a router, a ledger, a block map and a
+// cluster.SimNode, and a simulated network connects them.
 type productCluster struct {
 	sim   *simulation
 	net   *network
 	tasks *tasks         // runs code that waits in virtual time, as coroutines
 	nodes []*clusterNode // by node, nil while it is killed
 	boots uint64
-	// Each backend has an owner among the nodes, which is asked before a request is booked there. alone counts the decisions that were made
-	// without its answer, by nodes that have been killed since.
+	// Each backend has an owner among the nodes, which is asked before a request is booked there.
+	// alone counts the decisions that nodes which have since been killed made without the owner's
+	// reply.
 	alone int
-	// busyUntil is until when nodes tick at least; see quiet.
+	// busyUntil is the time until which the nodes must keep ticking; see quiet.
 	busyUntil time.Duration
 }
 
-// When nodes notice each other's going and coming, as measured with processes: a
-// killed node leaves the member list after two seconds, a started one is in it
-// after a fifth of one, and takes requests when it is ready.
+// These membership delays were measured with real processes. A killed node leaves the member list
+// after two seconds. A started node joins it after 200 ms, and accepts requests when it is ready.
 const (
 	noticed = 2 * time.Second
 	joining = 200 * time.Millisecond
-	// readyAfter is how long a started node waits for what its peers know, and
-	// readyLook the time between two looks.
+	// readyAfter is how long a started node waits for its peers' state, and readyLook is the
+	// interval at which it checks.
 	readyAfter = 5 * time.Second
 	readyLook  = 50 * time.Millisecond
 )
@@ -72,7 +72,7 @@ func newProductCluster(s *simulation) (*productCluster, error) {
 	return m, nil
 }
 
-// each is for every node that lives, in order.
+// each calls do for every live node, in order.
 func (m *productCluster) each(do func(*clusterNode)) {
 	for _, l := range m.nodes {
 		if l != nil {
@@ -90,7 +90,7 @@ func (m *productCluster) named(name string) *clusterNode {
 	return nil
 }
 
-// meet tells every node who lives.
+// meet gives every node the current member list.
 func (m *productCluster) meet() {
 	m.each(func(l *clusterNode) {
 		var others []link.Hello
@@ -152,7 +152,8 @@ func (m *productCluster) settle(j *job) {
 	}
 }
 
-// onAll does something on every node, which notice it by themselves.
+// onAll calls do on every live node and settles it. It is for changes that each node notices by
+// itself.
 func (m *productCluster) onAll(do func(*clusterNode)) {
 	m.each(func(l *clusterNode) {
 		do(l)
@@ -186,13 +187,13 @@ func (m *productCluster) removed(backend int) {
 	m.onAll(func(l *clusterNode) { l.node.remove(backend) })
 }
 
-// added can't fail: there is a free backend number, since there was one before.
+// added can't fail, because the backend's earlier removal has freed a backend number.
 func (m *productCluster) added(backend int) {
 	m.onAll(func(l *clusterNode) { _ = l.node.add(backend) })
 }
 
-// killed ends a node's process. Its peers' connections to it break at once; that
-// it is gone they notice later.
+// killed ends a node's process. Its peers' connections to it break at once, but they remove it from
+// the member list only later.
 func (m *productCluster) killed(number int) {
 	dead := m.nodes[number]
 	m.nodes[number] = nil
@@ -205,11 +206,11 @@ func (m *productCluster) killed(number int) {
 	m.sim.loop.after(noticed, m.meet)
 }
 
-// started begins another run of a killed node's process, which knows nothing.
+// started restarts a killed node's process, with empty state.
 func (m *productCluster) started(number int, ready func()) {
 	l, err := m.newClusterNode(number)
 	if err != nil {
-		return // it can't fail: it is as the first time
+		return // can't happen, since the same call succeeded at the start
 	}
 	began := m.sim.loop.now
 	m.sim.loop.after(joining, func() {
@@ -243,7 +244,7 @@ func (m *productCluster) report(r *Result) {
 	}
 }
 
-// close ends what still waits.
+// close ends all waiting coroutines.
 func (m *productCluster) close() {
 	m.tasks.closed = true
 	m.each(func(l *clusterNode) { l.end() })
@@ -252,7 +253,7 @@ func (m *productCluster) close() {
 // clusterName is what the simulated nodes derive their hash key from.
 const clusterName = "simulation"
 
-// clusterNode is one run of a node's process.
+// clusterNode is one node process, from its start until it is killed.
 type clusterNode struct {
 	many   *productCluster
 	number int
@@ -261,11 +262,11 @@ type clusterNode struct {
 	ledger *ledger.Ledger
 	step   *cluster.SimNode // the product's cluster code, driven by the simulation
 	waits  waits            // this node's tasks that wait
-	news   *event           // when news is told next
-	asked  []int            // nodes whose digests wait for an answer
-	busy   bool             // one is being answered
+	news   *event           // the next flush of updates to the peers
+	asked  []int            // nodes whose digests wait for a reply
+	busy   bool             // a digest is being answered
 	over   bool
-	// asleep is when the node left out its first tick, 0 while it ticks.
+	// asleep is the time of the first tick that the node skipped, or 0 while it ticks.
 	asleep time.Duration
 }
 
@@ -306,8 +307,7 @@ func (m *productCluster) newClusterNode(number int) (*clusterNode, error) {
 	return l, nil
 }
 
-// tickOffset lets nodes tick one after the other, as processes that were not
-// started at the same moment do.
+// tickOffset staggers the nodes' ticks, as for processes that were not started at the same moment.
 func tickOffset(number int) time.Duration {
 	return cluster.TickInterval + time.Duration(number)*1700*time.Microsecond%cluster.TickInterval
 }
@@ -330,7 +330,8 @@ func (l *clusterNode) tick() {
 	l.many.sim.loop.after(cluster.TickInterval, l.tick)
 }
 
-// settle does what is due after anything that the node has done. An event whose place is absent is not scheduled.
+// settle resumes the node's coroutines whose signals have come, and schedules its next flush of
+// news. Call it after anything that the node does. An event whose place is absent is not scheduled.
 func (l *clusterNode) settle() {
 	if l.over {
 		return
@@ -398,7 +399,7 @@ func (l *clusterNode) Wait(signal <-chan struct{}, limit time.Duration) bool {
 	}
 	signalled := l.waits.wait(signal, limit)
 	if !signalled {
-		l.many.sim.loop.after(0, l.settle) // for what the task does next
+		l.many.sim.loop.after(0, l.settle) // settle again after the task's next action
 	}
 	return signalled
 }
@@ -406,8 +407,8 @@ func (l *clusterNode) Wait(signal <-chan struct{}, limit time.Duration) bool {
 // RTT implements cluster.Environment.
 func (l *clusterNode) RTT(string) time.Duration { return 2 * l.many.sim.cfg.Delay }
 
-// CloseLink implements cluster.Environment: the connection ends a moment later, as
-// the node may be in the midst of something.
+// CloseLink implements cluster.Environment. The connection is closed in a separate event, because
+// the node may be in the middle of an operation.
 func (l *clusterNode) CloseLink(peer string) {
 	m := l.many
 	m.sim.loop.after(0, func() {
@@ -417,7 +418,7 @@ func (l *clusterNode) CloseLink(peer string) {
 	})
 }
 
-// end ends the process.
+// end ends the node's process.
 func (l *clusterNode) end() {
 	l.over = true
 	l.node.end()
@@ -427,9 +428,9 @@ func (l *clusterNode) end() {
 
 func nodeName(number int) string { return fmt.Sprintf("node-%d", number) }
 
-// Recorded sessions span days, and nearly all ticks of a cluster fall into times in which
-// no request starts or ends. Such ticks only repeat what the peers know already, unless
-// frames are lost or something fails. Runs without either leave them out.
+// Recorded sessions span days, and nearly all ticks of a cluster occur while no request starts or
+// ends. Such ticks only repeat what the peers already know, unless frames are lost or something
+// fails. Runs without loss or disturbances skip them.
 
 // ticksAfterEvent are enough for acknowledgements to go out and owners' figures to expire.
 const ticksAfterEvent = 4
@@ -440,7 +441,8 @@ func (m *productCluster) quiet() bool {
 	return m.sim.loop.now > m.busyUntil && cfg.Loss == 0 && len(cfg.Disturb) == 0
 }
 
-// wake lets all nodes tick again, each in its own rhythm: a request starts, begins or ends.
+// wake makes all nodes tick again, each at its own phase. It is called when a request is routed,
+// gets its first token, or ends.
 func (m *productCluster) wake() {
 	now, cfg := m.sim.loop.now, &m.sim.cfg
 	m.busyUntil = max(m.busyUntil, now+ticksAfterEvent*cluster.TickInterval+cfg.News+4*cfg.Delay)

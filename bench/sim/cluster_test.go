@@ -13,8 +13,7 @@ import (
 	"kvca/state/ledger"
 )
 
-// atRest says what is left of load on some node, "" for nothing: what a node holds
-// itself at once, what it believes of others after they have told it.
+// atRest describes a node that still holds reservations, or returns "" if none does.
 func (m *productCluster) atRest() (why string) {
 	m.each(func(l *clusterNode) {
 		if n := l.ledger.Held(); n != 0 {
@@ -24,8 +23,8 @@ func (m *productCluster) atRest() (why string) {
 	return why
 }
 
-// playAndSettle plays, lets two minutes pass after the last request, and says what
-// load is then still believed in somewhere.
+// playAndSettle runs a simulation, lets two minutes pass after the last request, and describes any
+// load that some node still counts then.
 func playAndSettle(t *testing.T, cfg Config, tr *trace.Trace) (r *Result, why string) {
 	t.Helper()
 	s, err := newSimulation(cfg, tr)
@@ -81,7 +80,7 @@ func TestStudyManyNodesDecideAsOne(t *testing.T) {
 	}
 }
 
-func TestManyNodesRepeatThemselves(t *testing.T) {
+func TestClusterRunsAreDeterministic(t *testing.T) {
 	longtest.SkipIfShort(t)
 	run := func(seed uint64) string {
 		_, r := play(t, Config{
@@ -104,8 +103,8 @@ func TestManyNodesRepeatThemselves(t *testing.T) {
 	}
 }
 
-// Whatever is lost and whoever dies, all load is given back everywhere.
-func TestStudyLoadsComeToRestOnManyNodes(t *testing.T) {
+// Despite lost frames and killed nodes, all load must eventually be released on every node.
+func TestStudyAllLoadIsReleasedOnManyNodes(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	for seed := range uint64(4) {
 		r, why := playAndSettle(t, Config{

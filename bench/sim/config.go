@@ -18,87 +18,94 @@ import (
 	sessions "kvca/state/session"
 )
 
-// Config is one run. Zero fields take the defaults that they name.
+// Config describes one run. Zero fields take the defaults that their comments give.
 type Config struct {
 	// Policy is a policy of the product or the name of a rival, one of Policies.
 	Policy string
-	// Nodes are gateways, Backends engines; each 1 where 0.
+	// Nodes is the number of gateways, and Backends the number of engines. Each defaults to 1.
 	Nodes, Backends int
-	// Profile is what the engines are. Its unit of the cache is set to the unit of
-	// the trace, or of Layout.
+	// Profile describes the engines. Its block size is replaced with the trace's unit, or with the
+	// block size of Layout.
 	Profile engine.Profile
-	// Slower is how many times as long every second engine takes for its work; 0 and 1
-	// for equal ones. The product's nodes are given the backends' weights, unless
-	// Unweighted.
+	// Slower is the factor by which every second engine is slower; 0 and 1 mean equal engines. The
+	// product's nodes are given matching backend weights, unless Unweighted is set.
 	Slower     float64
 	Unweighted bool
-	// Seed decides everything that chance decides: which node a client asks, ties,
-	// random policies. Same seed, same result.
+	// Seed determines all random choices: which node a client uses, tie-breaking, and random
+	// policies. The same seed gives the same result.
 	Seed uint64
 	// Delay is the time between two nodes, one way; it varies by a fifth of that.
 	Delay time.Duration
 	// Loss is the share of frames between nodes that get lost, 0 to below 1.
 	Loss float64
-	// News is the least time between two writes of news from one of the product's
-	// nodes to another, the product's default where 0.
+	// News is the minimum interval between two updates from one of the product's nodes to another.
+	// 0 means the product's default.
 	News time.Duration
-	// Sharing is what the nodes of a rival tell each other.
+	// Sharing is the state that the nodes of a rival share.
 	Sharing rival.Sharing
-	// RivalCacheTokens is the size of a cache that a rival is told, 0 for the true one with its CPU tier.
+	// RivalCacheTokens is the cache size that a rival is configured with. 0 means the true size,
+	// including the CPU tier.
 	RivalCacheTokens int
 	// RivalAffinityTokens is rival.Config.AffinityTokens.
 	RivalAffinityTokens int
-	// Router holds the product's constants. Where its BlockSize is 0, they are
-	// router.DefaultConfig's. Policy, clock and randomness are the simulation's.
+	// Router holds the product's routing constants. If its BlockSize is 0, router.DefaultConfig is
+	// used. The simulation sets the policy, the clock and the random source.
 	Router router.Config
 	// Mirror is what the product's nodes know of the sizes of caches.
 	Mirror Mirror
-	// Precise lets the engines publish what they hold, and the product's nodes go by
-	// that in place of what they believe.
+	// Precise makes the engines publish KV events, which the product's nodes use instead of their
+	// approximate index.
 	Precise bool
-	// PrefillEngines of the backends have that role; Router.Split has the rate of transfers.
+	// PrefillEngines is the number of backends with the prefill role in disaggregated prefill.
+	// Router.Split has the transfer rate.
 	PrefillEngines int
 	// NoSessions hides from the product which session a request belongs to.
 	NoSessions bool
-	// MaxActive and QueueWait are the product's flags of these names, for a run without faults.
-	// A MaxActive of 0 means no queue, a QueueWait of 0 the order of arrival. See also fleet.AutoMaxActive.
+	// MaxActive and QueueWait are the product's --max-active and --queue-wait, for a run without
+	// faults. A MaxActive of 0 means no queue, and a QueueWait of 0 means first come, first served.
+	// See also fleet.AutoMaxActive.
 	MaxActive int
 	QueueWait time.Duration
-	// Tenants take turns at the trace's sessions: the first sends the first session, and so on. Only the
-	// product's queues and places tell them apart. A tenant with the name of a trace.Request.Client sends those requests. Nil is one tenant.
+	// Tenants are assigned to the trace's sessions round-robin. A tenant whose name equals a
+	// request's trace.Request.Client sends that request instead. Only the product's queues and
+	// session admission distinguish tenants. Nil means one tenant.
 	Tenants []Tenant
-	// SessionWait is the product's flag of this name; 0 holds no session. See also router.AutoSessionWait.
-	// For ThunderAgent's rule a duration replaces the limit of 30 minutes, in a run without faults. Other rivals ignore it.
+	// SessionWait is the product's --session-wait; 0 disables session admission. See also
+	// router.AutoSessionWait. For ThunderAgent's rule a duration replaces the limit of 30 minutes,
+	// in a run without faults. Other rivals ignore it.
 	SessionWait time.Duration
-	// Timeouts take turns at the trace's sessions, as Tenants do. With nil, no client leaves, and each names ten minutes as Claude Code does.
+	// Timeouts are assigned to the trace's sessions round-robin, as Tenants are. With nil, no
+	// client times out, and each declares a timeout of ten minutes, as Claude Code does.
 	Timeouts []Timeout
-	// Disturb is what goes wrong, or is changed, in the course of the run.
+	// Disturb lists the failures and configuration changes during the run.
 	Disturb []Disturbance
-	// TTL is how long a location is believed in without use, 24 hours where 0.
+	// TTL is how long an unused block map entry stays valid. 0 means 24 hours.
 	TTL time.Duration
-	// CPUTier is the size of each engine's CPU tier as a multiple of its GPU cache, up to
-	// MaxCPUTier; 0 for none. With Slots it holds overwritten prompts.
+	// CPUTier is the size of each engine's CPU tier (offloaded KV cache) as a multiple of its GPU
+	// cache, up to MaxCPUTier; 0 for none. With Slots it holds overwritten prompts.
 	CPUTier float64
-	// SharedTierRate pools the CPU tiers of all engines into one KV store, which each request reads at so many bytes a
-	// second. 0 keeps the tiers apart.
+	// SharedTierRate, if not 0, pools the CPU tiers of all engines into one KV store, which each
+	// request reads at this many bytes per second.
 	SharedTierRate float64
-	// Slots gives each engine so many slots in place of a shared cache, up to MaxSlots.
+	// Slots gives each engine this many llama.cpp-style slots instead of a shared cache, up to
+	// MaxSlots.
 	Slots int
-	// Layout is the model's kind of attention. Only FullAttention goes with Slots. Profile.KVTokens is the size that the engine logs at
-	// its start; see EngineLayout.
+	// Layout is the model's kind of attention. Only FullAttention can be combined with Slots.
+	// Profile.KVTokens is the size that the engine logs at its start; see EngineLayout.
 	Layout Layout
 	// SGLang gives LinearAttention the cache of SGLang 1.0.1 in place of the cache of vLLM 0.36. It
 	// changes no other layout.
 	SGLang bool
-	// NoCachedTokens keeps the cached tokens out of answers, as vLLM does by default.
+	// NoCachedTokens omits the cached token count from responses, as vLLM does by default.
 	NoCachedTokens bool
-	// Unstreamed makes every answer come in one piece. Gateways and clients then see its first token
-	// with its last.
+	// Unstreamed makes all requests non-streaming. Gateways and clients then see the first token
+	// together with the last.
 	Unstreamed bool
-	// OnAnswer, unless it is nil, is called for each request that was answered.
+	// OnAnswer, if not nil, is called for each request that got a complete response.
 	OnAnswer func(Answer)
-	// OnDue, unless it is nil, gets each request whose pause is over, as a load generator with a limit would. It must call send once,
-	// at once or in a later call.
+	// OnDue, if not nil, is called for each request whose think time is over, so that it can limit
+	// concurrency as a load generator would. It must call send exactly once, immediately or during
+	// a later call.
 	OnDue func(r *trace.Request, send func())
 
 	facts *layoutFacts // set by withDefaults
@@ -108,22 +115,22 @@ type Config struct {
 type Mirror int
 
 const (
-	// Known: as where engines publish it, the mirror has the cache's size.
+	// Known means that nodes know the cache's size, as when engines report it.
 	Known Mirror = iota
-	// Unknown: only the TTL bounds what is believed.
+	// Unknown means that only the TTL limits what nodes believe is cached.
 	Unknown
-	// GPUOnly: as Known, but nothing tells of a CPU tier.
+	// GPUOnly is like Known, but engines do not report their CPU tier.
 	GPUOnly
 )
 
-// What `kvca serve` takes by default.
+// These are the defaults of `kvca serve`.
 const (
 	defaultTTL           = 24 * time.Hour
 	defaultMaxIndexBytes = 96 << 20
 	defaultSlowStart     = 10 * time.Second
 )
 
-// Bounds of what may be asked for.
+// These are the limits of a Config.
 const (
 	MaxNodes    = 64
 	MaxBackends = 4096
@@ -157,7 +164,7 @@ func (c Config) withDefaults() Config {
 
 func (c *Config) layout() *layoutFacts { return c.facts }
 
-// profileOf is what the engine of that number is.
+// profileOf returns the profile of the engine with that number.
 func (c *Config) profileOf(number int) engine.Profile {
 	p := c.Profile
 	p.KVTokens = c.layout().Profile.KVTokens
@@ -181,16 +188,16 @@ func (c *Config) weightOf(number int) float64 {
 	return 1
 }
 
-// Policies are the names that Config.Policy takes: the product's, then the
-// rivals', then the names of published set-ups.
+// Policies returns the valid values of Config.Policy: the product's policies, then the rivals, then
+// the published setups.
 func Policies() []string {
 	return slices.Concat(policy.PolicyNames(), rival.Names(), []string{rival.ThunderAgentName}, rival.Published())
 }
 
-// isProduct is whether the product itself decides, not a rival's rule.
+// isProduct reports whether the policy is KVCA's own, and not a rival's.
 func (c *Config) isProduct() bool { return slices.Contains(policy.PolicyNames(), c.Policy) }
 
-// Validate returns all faults at once.
+// Validate returns all errors in the configuration, joined into one.
 func (c Config) Validate() error {
 	var faults []error
 	want := func(ok bool, format string, args ...any) {
@@ -237,7 +244,7 @@ func (c Config) Validate() error {
 	return errors.Join(append(faults, c.checkTenants())...)
 }
 
-// checkStages wants a request in each stage, or no stages.
+// checkStages checks that each stage, if there are any, has a request.
 func checkStages(t *trace.Trace) error {
 	if len(t.Stages) > 0 && t.Lanes > 0 {
 		return errors.New("stages in a closed loop: want one of the two")
@@ -255,7 +262,7 @@ func checkStages(t *trace.Trace) error {
 	return nil
 }
 
-// checkTrace says why a trace can't be played, nil where it can.
+// checkTrace returns an error if the trace can't be replayed.
 func checkTrace(t *trace.Trace) error {
 	if t == nil || t.Requests() == 0 {
 		return errors.New("the trace has no requests")
@@ -313,8 +320,9 @@ func (s *simulation) newEngine(number int) *engine.Engine {
 // tierBlocks is the size of one engine's CPU tier.
 func (c *Config) tierBlocks() int { return int(c.CPUTier * float64(c.layout().PoolBlocks())) }
 
-// capacity is what real engines tell of such a cache. With full attention they tell that they have a CPU tier, but not how many tokens
-// it holds, as older vLLM does. With checkpoints they tell its size too, as vLLM 0.36 does, unless the tier is shared.
+// capacity returns what real engines report about such a cache. With full attention, they report
+// that they have a CPU tier but not its size, as older vLLM does. With checkpoints, they report its
+// size too, as vLLM 0.36 does, unless the tier is shared.
 func (c *Config) capacity() fleet.Capacity {
 	var told fleet.Capacity
 	if c.Slots > 0 {
@@ -339,17 +347,19 @@ func (c *Config) capacity() fleet.Capacity {
 	return told
 }
 
-// Tenant has the keys of these names in the product's keys file.
+// Tenant holds a tenant's settings, which match the fields of the same names in the product's keys
+// file.
 type Tenant struct {
 	// Name is unique among a run's tenants.
 	Name string
-	// Class is 0 for first to 9 for last.
+	// Class is the priority class, from 0 (highest) to 9 (lowest).
 	Class int
-	// Weight is 1 where 0.
+	// Weight is the tenant's fair-share weight. 0 means 1.
 	Weight float64
-	// ReservedPercent needs Config.MaxActive. All tenants' together are below 100.
+	// ReservedPercent needs Config.MaxActive. The sum over all tenants must be below 100.
 	ReservedPercent float64
-	// TimePerToken is its goal beside later classes, or 0 for the default.
+	// TimePerToken is the tenant's TPOT target while lower priority classes run, or 0 for the
+	// default.
 	TimePerToken time.Duration
 }
 
@@ -372,7 +382,7 @@ func (s *simulation) tenantOf(j *job) Tenant {
 	return s.cfg.Tenants[j.session.number%uint64(len(s.cfg.Tenants))]
 }
 
-// checkTenants returns all faults of Config.Tenants.
+// checkTenants returns all errors of Config.Tenants.
 func (c *Config) checkTenants() error {
 	var faults []error
 	names := make(map[string]bool)
@@ -390,7 +400,7 @@ func (c *Config) checkTenants() error {
 	return errors.Join(faults...)
 }
 
-// TenantResult is what became of one tenant's requests that had a whole answer.
+// TenantResult summarizes one tenant's successful requests.
 type TenantResult struct {
 	Name     string `json:"name"`
 	Requests int    `json:"requests"`

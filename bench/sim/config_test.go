@@ -11,7 +11,7 @@ import (
 	"kvca/router/query"
 )
 
-func TestAllNodesLearnATierThatMetricsDoNotTell(t *testing.T) {
+func TestAllNodesLearnAnUnreportedCPUTier(t *testing.T) {
 	const pause = 30 * time.Second
 	cfg := Config{Policy: "cost", Nodes: 4, Profile: engine.Profile8B, CPUTier: 8, Mirror: GPUOnly, Delay: time.Millisecond}
 	cfg.Profile.KVTokens = 20_000
@@ -36,7 +36,8 @@ func TestCostBeatsLeastRequestOnSlots(t *testing.T) {
 	}
 }
 
-// burstOfTwo is 80 questions at once. Every second one has an answer eight times as long.
+// burstOfTwo returns 80 simultaneous questions. Every second one has a response eight times as
+// long.
 func burstOfTwo() *trace.Trace {
 	t := &trace.Trace{Name: "two tenants"}
 	for i := range 80 {
@@ -67,7 +68,7 @@ func TestQueueFollowsTheTenantsSettings(t *testing.T) {
 	}
 }
 
-func TestInvalidTenantsAreRefused(t *testing.T) {
+func TestInvalidTenantsAreRejected(t *testing.T) {
 	for want, tenants := range map[string][]Tenant{
 		"a name of its own": {{Name: "a"}, {Name: "a"}},
 		"Class:10":          {{Class: 10}},
@@ -80,7 +81,7 @@ func TestInvalidTenantsAreRefused(t *testing.T) {
 	}
 }
 
-func TestConversationsAreNamedByTenantAndFirstMessage(t *testing.T) {
+func TestConversationsAreIdentifiedByTenantAndFirstMessage(t *testing.T) {
 	turns := func(seed uint64) []trace.Request {
 		options := trace.BusySessions
 		options.Seed, options.Sessions = seed, 1

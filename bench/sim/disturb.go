@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// Disturbance is something that happens to a node or a backend at a time.
+// Disturbance is a failure or a configuration change that happens to a node or a backend at a given
+// time.
 type Disturbance struct {
 	At   time.Duration
 	Kind Kind
@@ -17,8 +18,8 @@ type Disturbance struct {
 	Down time.Duration
 }
 
-// AddBackends returns the disturbances that keep the backends from first to below end out of the
-// fleet until a time.
+// AddBackends returns the disturbances that keep the backends in the range [first, end) out of the
+// fleet until the given time.
 func AddBackends(first, end int, at time.Duration) []Disturbance {
 	var list []Disturbance
 	for number := first; number < end; number++ {
@@ -27,25 +28,25 @@ func AddBackends(first, end int, at time.Duration) []Disturbance {
 	return list
 }
 
-// Kind is what happens.
+// Kind is the type of a Disturbance.
 type Kind int
 
 const (
-	// RestartBackend: its requests break, it refuses connections for Down, and
+	// RestartBackend breaks a backend's requests. The backend refuses connections for Down, and
 	// comes back with an empty cache.
 	RestartBackend Kind = iota + 1
-	// RemoveBackend: gateways forget it; what runs on it goes on.
+	// RemoveBackend removes a backend from the gateways. Its running requests continue.
 	RemoveBackend
-	// AddBackend: gateways learn of one that was removed, as a new one. A backend
-	// whose first disturbance this is does not exist before.
+	// AddBackend adds a removed backend to the gateways as a new one. If this is a backend's first
+	// disturbance, the backend does not exist until then.
 	AddBackend
-	// KillNode: its connections break, and it refuses new ones.
+	// KillNode breaks a node's connections, and makes it refuse new ones.
 	KillNode
-	// StartNode: a killed one is back, and knows nothing.
+	// StartNode restarts a killed node with empty state.
 	StartNode
-	// FlushDirectly: a backend's cache is emptied, and no gateway is told. Its requests go on.
+	// FlushDirectly empties a backend's cache without notifying any gateway. Its requests continue.
 	FlushDirectly
-	// FlushThroughGateway: the same by a control request, so KVCA's nodes know of it.
+	// FlushThroughGateway does the same through a control request, so KVCA's nodes know of it.
 	FlushThroughGateway
 )
 
@@ -66,7 +67,7 @@ func (k Kind) isFault() bool {
 	return k != AddBackend && k != FlushDirectly && k != FlushThroughGateway
 }
 
-// latest bounds when something happens, and how long it lasts.
+// latest is the limit for a disturbance's time and for its duration.
 const latest = 10_000 * time.Hour
 
 func (d *Disturbance) check(nodes, backends int) error {
@@ -85,8 +86,8 @@ func (d *Disturbance) check(nodes, backends int) error {
 	return nil
 }
 
-// disturb enters the disturbances. Backends that are only added later are
-// taken out before anything begins.
+// disturb schedules the disturbances. Backends that are only added later are removed before the run
+// begins.
 func (s *simulation) disturb() {
 	seen := make(map[int]bool)
 	inOrder := func(a, b Disturbance) int { return cmp.Compare(a.At, b.At) }
@@ -118,7 +119,7 @@ func (s *simulation) happen(d Disturbance) {
 	}
 }
 
-// flushFollower is a gateway that forgets what a backend has cached when it passes on a flush.
+// flushFollower is a gateway that forgets what a backend has cached when it forwards a cache flush.
 type flushFollower interface{ flushed(backend int) }
 
 func (s *simulation) flush(backend int, isKnown bool) {
@@ -139,7 +140,7 @@ func (s *simulation) remove(backend int) {
 	}
 }
 
-// add puts it in again.
+// add puts a removed backend back into the configuration.
 func (s *simulation) add(backend int) {
 	v := s.engines.servers[backend]
 	if v.listed {
@@ -152,8 +153,8 @@ func (s *simulation) add(backend int) {
 	}
 }
 
-// restart stops a backend that is up and starts it again. The gateways notice one
-// hop later that it is down, by their connections, and at once that it is back.
+// restart stops a backend that is up and starts it again. The gateways notice one hop later that it
+// is down, from their broken connections, and at once that it is back.
 func (s *simulation) restart(backend int, down time.Duration) {
 	v := s.engines.servers[backend]
 	if !v.up {
@@ -176,7 +177,7 @@ func (s *simulation) restart(backend int, down time.Duration) {
 	})
 }
 
-// kill stops a node: clients see their connections break, engines theirs.
+// kill stops a node, which breaks its connections to clients and engines.
 func (s *simulation) kill(node int) {
 	if !s.clients.up[node] {
 		return
@@ -188,7 +189,7 @@ func (s *simulation) kill(node int) {
 	}
 }
 
-// start starts a killed node again; clients may ask it when it is ready.
+// start restarts a killed node. Clients use it again once it is ready.
 func (s *simulation) start(node int) {
 	if s.clients.up[node] || s.starting[node] {
 		return

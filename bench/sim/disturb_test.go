@@ -15,7 +15,7 @@ import (
 )
 
 func TestRequestsOfAKilledBackendAreTriedElsewhere(t *testing.T) {
-	// Backend 0 is killed 5 ms into the first step of everything on it: nothing has begun.
+	// Backend 0 is killed 5 ms into the first step of all its requests, so none has a first token.
 	var list []trace.Request
 	for i := range uint64(8) {
 		list = append(list, prompt(i, 1000))
@@ -46,7 +46,7 @@ func TestStreamThatBreaksIsNotTriedAgain(t *testing.T) {
 	}
 }
 
-// everything goes wrong once, some of it at once.
+// everything has each kind of failure and reconfiguration, some of them at the same time.
 var everything = []Disturbance{
 	{At: 4 * time.Second, Kind: RestartBackend, Target: 0, Down: 3 * time.Second},
 	{At: 5 * time.Second, Kind: RemoveBackend, Target: 1},
@@ -82,14 +82,14 @@ func TestEveryRequestEndsWhateverIsDisturbed(t *testing.T) {
 	}
 }
 
-func TestBackendThatIsAddedTakesNothingBefore(t *testing.T) {
+func TestAddedBackendGetsNoRequestsBeforeItIsAdded(t *testing.T) {
 	var list []trace.Request
 	for i := range uint64(20) {
 		list = append(list, prompt(i, 500))
 	}
 	cfg := Config{Policy: "round-robin", Backends: 2, Profile: round, Disturb: []Disturbance{{At: 450 * time.Millisecond, Kind: AddBackend, Target: 1}}}
 	s, _ := play(t, cfg, singles(50*time.Millisecond, list...))
-	// Nine requests arrive before, eleven after.
+	// Nine requests arrive before the backend is added, and eleven after.
 	if a, b := s.engines.servers[0].computed, s.engines.servers[1].computed; a+b != 20*500 || b < 5*500 || b > 6*500 {
 		t.Errorf("computed %d and %d", a, b)
 	}

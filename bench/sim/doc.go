@@ -1,26 +1,26 @@
-// Package sim plays a trace against gateways and engines in virtual time: hours in
-// seconds, always the same for the same seed.
+// Package sim replays a trace against gateways and engines in virtual time. Hours of traffic take
+// seconds, and the same seed always gives the same result.
 //
-// # What is real in it
+// # What is real
 //
-// The decisions. The product's router, ledger, block map and cluster run as they do in `kvca
-// serve`, with a clock and a source of randomness that are the simulation's (Router.Config.Now and
-// Rand, cluster.SimNode). Requests and sessions wait in the order of its queues
-// (router/queue/waitlist). Rivals run the rules of bench/sim/rival. Engines are simulated by
-// bench/sim/engine. "The product" is KVCA's own code, and a rival is a model of another router.
-// What is left out are HTTP and the reading of bodies: the names of a trace stand for the hashes of
-// a prompt.
+// The routing decisions are real. KVCA's router, load ledger, block map and cluster code run as
+// they do in `kvca serve`, but with the simulation's clock and random source (Router.Config.Now and
+// Rand, cluster.SimNode). Requests and sessions wait in the order of KVCA's queues
+// (router/queue/waitlist). In this package, "the product" means KVCA's own code, and a "rival" is a
+// model of another router from bench/sim/rival. Engines are simulated by bench/sim/engine. HTTP and
+// body parsing are left out: the block IDs ("names") of a trace stand in for the hashes of a
+// prompt.
 //
 // # How it runs
 //
-// There is one goroutine and one agenda (loop): a heap of what is to happen, by time
-// and then by the order of entry. No map's order, no clock and no scheduler
-// decides anything; each kind of chance has a seeded source of its own. Code of
-// the product that waits for another node is a coroutine that the loop resumes
+// This is a discrete-event simulation with one goroutine and one event queue, the agenda (loop.go).
+// The agenda is a heap ordered by time and then by insertion order. No result depends on map
+// iteration order, the real clock or the Go scheduler, and each kind of random choice has its own
+// seeded source. Product code that waits for another node runs as a coroutine that the loop resumes
 // (tasks).
 //
-// Between the nodes of a cluster, news are the changes that a node sends to its peers. To settle a node is to resume its waiting
-// code and schedule its news.
+// In a cluster, "news" are the state updates that a node sends to its peers. To "settle" a node is
+// to resume its waiting coroutines and schedule its news. The parts of a simulation are:
 //
 //	clients   hold the sessions, in an open or a closed loop; each request goes to
 //	          a random node of those that are up
@@ -31,22 +31,22 @@
 //	disturb   what is killed, restarted, removed and added on the way
 //	figures   what is counted, result what is made of it
 //
-// Between a client and a node, and between a node and an engine, lies a hop of
-// half a millisecond either way. So a gateway learns of a first token one
-// hop after it came, and its client two. A time to the first token is from
-// the arrival at a gateway to the client's sight of it.
+// Each network hop, between a client and a node and between a node and an engine, takes half a
+// millisecond one way. So a gateway sees a first token one hop after the engine generated it, and
+// the client sees it after two. TTFT is measured from the arrival at a gateway until the client
+// sees the first token.
 //
-// # What a trace becomes
+// # How a trace is used
 //
-// Engines cache the trace's units of 128 tokens, by their names, which stand for hashes. For the product's router a unit is one
-// block, 512 canonical bytes (chains). Messages' ends become marks where the trace knows them.
+// Engines cache the trace's units of 128 tokens under their names, which stand in for hashes. For
+// the product's router, a unit is one block of 512 canonical bytes. Where the trace knows the ends
+// of messages, they become the chain's marks.
 //
-// # What fails, and how
+// # Failures
 //
-// An engine that is restarted breaks its connections. What had no first token
-// yet is tried on another backend, as the product's proxy does, up to three in
-// all; a stream that breaks fails. A client whose node is killed sends its request again to
-// another, unless it has seen a part of the answer; without any node it looks for
-// one for a minute. Whatever becomes of a request, those that wait for it are
-// sent: a session is never left in the midst.
+// An engine that is restarted breaks its connections. A request without a first token is retried on
+// another backend, up to three attempts in all, as the product's proxy does. A stream that breaks
+// fails. A client whose node is killed resends its request to another node, unless it has received
+// part of the response. If no node is up, it keeps trying for a minute. The requests that wait for
+// a request are sent whether it succeeds or fails, so a session is never abandoned halfway.
 package sim

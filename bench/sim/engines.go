@@ -11,27 +11,28 @@ import (
 // engines are the backends: state machines that the loop wakes when they have
 // something to do.
 //
-// A job with split is submitted twice. While it is prefilling, one engine computes its prompt and one token. After handOver,
-// another engine gets that prompt as fetched, and writes the answer.
+// A job with split set uses disaggregated prefill, and is submitted twice. While it is prefilling,
+// one engine computes its prompt and one token. After handOver, another engine gets that prompt as
+// fetched, and generates the response.
 type engines struct {
 	sim     *simulation
 	servers []*server
 	lastID  uint64
 }
 
-// server is one engine. It has one place on the agenda, however much it is asked.
+// server is one engine. It has at most one event on the agenda, however many requests it has.
 type server struct {
 	*engine.Engine
 	of       *engines
 	number   int
 	wake     event
 	live     map[uint64]*job
-	up       bool // it takes connections
+	up       bool // it accepts connections
 	listed   bool // it is in the gateways' configuration
 	emit     func(engine.Event)
 	computed int64         // prompt tokens that were not cached
-	linkFree time.Duration // when the transfers to it are over
-	oldSteps uint64        // taken before its last restart
+	linkFree time.Duration // when the pending KV transfers to it end
+	oldSteps uint64        // steps taken before its last restart
 	served   int           // requests whose prompt it has computed
 }
 
@@ -46,7 +47,7 @@ func newEngines(s *simulation) *engines {
 	return e
 }
 
-// submit is a request at the engine's door.
+// submit delivers a request to an engine.
 func (e *engines) submit(backend int, j *job) {
 	v := e.servers[backend]
 	if !v.up {
@@ -69,7 +70,7 @@ func (e *engines) submit(backend int, j *job) {
 	v.arm()
 }
 
-// cancel withdraws a request, wherever it is.
+// cancel removes a request from its engine, whether it is queued or running.
 func (e *engines) cancel(j *job) {
 	if j.backend == none {
 		return
@@ -84,7 +85,7 @@ func (e *engines) cancel(j *job) {
 	v.arm()
 }
 
-// stop breaks an engine's requests off and returns them, in the order in which they came.
+// stop stops an engine and returns its aborted requests, in arrival order.
 func (e *engines) stop(backend int) []*job {
 	v := e.servers[backend]
 	var broken []*job
@@ -101,16 +102,16 @@ func (e *engines) stop(backend int) []*job {
 	return broken
 }
 
-// start lets a stopped engine take connections again; stop has left it empty.
+// start makes a stopped engine accept connections again. stop has already emptied it.
 func (e *engines) start(backend int) { e.servers[backend].up = true }
 
-// advance takes the steps that are over by now.
+// advance runs the steps that have ended by now.
 func (v *server) advance() {
 	v.Advance(v.of.sim.loop.now, v.emit)
 	v.arm()
 }
 
-// arm sets the engine's place on the agenda to when it will next have something to do.
+// arm schedules the engine's wake event for when it will next have something to do.
 func (v *server) arm() {
 	if t, busy := v.Next(); busy {
 		v.of.sim.loop.move(&v.wake, t)
@@ -122,7 +123,7 @@ func (v *server) arm() {
 func (v *server) handleEvent(ev engine.Event) {
 	j := v.live[ev.ID]
 	if j == nil {
-		return // withdrawn
+		return // the request was cancelled
 	}
 	switch ev.Kind {
 	case engine.FirstToken:

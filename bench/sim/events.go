@@ -12,8 +12,9 @@ import (
 	"kvca/state/kvindex"
 )
 
-// events are what the engines publish of their caches, one hop away from every node of the product that lives. A node that starts
-// is told all there is, as the engines' replay sockets would. A hearer is a node that gets them.
+// events simulates the engines' KV events, which reach every live node of the product after one
+// hop. A node that starts receives the whole cache content, as it would from the engines' replay
+// sockets. A hearer is a subscribed node.
 type events struct {
 	sim         *simulation
 	held        []map[uint64]publishedBlock // by backend: what it has published
@@ -21,7 +22,7 @@ type events struct {
 	hearers     []*node
 }
 
-// publishedBlock is a block of full attention that an engine has told of.
+// publishedBlock is a full-attention block that an engine has reported as cached.
 type publishedBlock struct {
 	copies int32
 	end    kvindex.HitEnd
@@ -36,14 +37,15 @@ func newEvents(s *simulation) *events {
 	return e
 }
 
-// watch begins with an engine whose cache is empty. It uses the trace's names.
+// watch starts publishing the changes of an engine whose cache is empty. The trace's names serve as
+// block hashes.
 func (e *events) watch(v *server) {
 	number := v.number
 	v.Watch(func(_ time.Duration, changes []engine.Change) { e.publish(number, changes) })
 }
 
-// publish sends one engine's batch of changes to all nodes. A block counts as removed when its last copy is, which a kvindex.Held without
-// Tiers says.
+// publish sends one engine's batch of changes to all nodes. A block counts as removed when its last
+// copy is. A kvindex.Held without Tiers stands for a removal.
 func (e *events) publish(number int, changes []engine.Change) {
 	held := e.held[number]
 	var told []kvindex.Held
@@ -80,11 +82,11 @@ func (e *events) publish(number int, changes []engine.Change) {
 	})
 }
 
-// appendCheckpoints appends the blocks that a batch has made checkpoints, or that are none any more, as the
-// product finds them.
+// appendCheckpoints appends the blocks that have become checkpoints in this batch, or have stopped
+// being checkpoints. It detects them with the product's own tracker.
 func (e *events) appendCheckpoints(told []kvindex.Held, number int, changes []engine.Change) []kvindex.Held {
 	layout, tracker := e.sim.cfg.layout(), &e.checkpoints[number]
-	if layout.Groups == 0 || layout.StateSlots > 0 { // SGLang's events don't tell of states
+	if layout.Groups == 0 || layout.StateSlots > 0 { // SGLang's events don't report linear states
 		return told
 	}
 	for group := range layout.Groups {
@@ -105,7 +107,7 @@ func (e *events) appendCheckpoints(told []kvindex.Held, number int, changes []en
 	return told
 }
 
-// restarted is an engine that has lost its cache, and with it its connections.
+// restarted handles an engine that has lost its cache and its connections.
 func (e *events) restarted(number int) {
 	clear(e.held[number])
 	e.checkpoints[number].Reset()
@@ -117,10 +119,10 @@ func (e *events) restarted(number int) {
 	})
 }
 
-// join lets a node hear from now on.
+// join subscribes a node to the events.
 func (e *events) join(n *node) { e.hearers = append(e.hearers, n) }
 
-// recall tells a node all that an engine holds.
+// recall sends a node the whole content of an engine's cache.
 func (e *events) recall(n *node, number int) {
 	all := make([]kvindex.Held, 0, len(e.held[number]))
 	for name, b := range e.held[number] {
@@ -129,7 +131,7 @@ func (e *events) recall(n *node, number int) {
 	n.hear(number, all, true)
 }
 
-// leave stops the events to a node.
+// leave unsubscribes a node.
 func (e *events) leave(n *node) {
 	for i, other := range e.hearers {
 		if other == n {
@@ -139,7 +141,7 @@ func (e *events) leave(n *node) {
 	}
 }
 
-// nodeIndex is what a node knows from the engines themselves.
+// nodeIndex is a node's KV index, which it builds from the engines' events.
 type nodeIndex struct {
 	index   *kvindex.Index
 	sources []*kvindex.Source // by number, nil where the backend is removed
@@ -153,12 +155,12 @@ const maxIndex = 4 << 30
 func newNodeIndex(backends int) *nodeIndex {
 	index, err := kvindex.New(kvindex.Config{Key: chain.DeriveKey(clusterName), MaxBytes: maxIndex})
 	if err != nil {
-		panic(err) // the bounds are ours
+		panic(err) // the configuration is constant
 	}
 	return &nodeIndex{index: index, sources: make([]*kvindex.Source, backends)}
 }
 
-// open makes the source of a backend.
+// open creates the index's event source for a backend.
 func (h *nodeIndex) open(number int, backendNumber state.BackendNumber) error {
 	s, err := h.index.Open(kvindex.Origin{Backend: backendNumber, Model: model})
 	if err != nil {
@@ -176,7 +178,7 @@ func (h *nodeIndex) close(number int) {
 	}
 }
 
-// hear takes what an engine has published.
+// hear applies an engine's published changes to the node's index.
 func (n *node) hear(number int, told []kvindex.Held, cleared bool) {
 	if n.index == nil || n.index.sources[number] == nil {
 		return
@@ -187,7 +189,7 @@ func (n *node) hear(number int, told []kvindex.Held, cleared bool) {
 	n.index.sources[number].Put(told, n.cfg.events.sim.cfg.layout().blockTokens())
 }
 
-// lookup is what the index says of a request. The answer is good until the next.
+// lookup looks a request up in the KV index. The result is valid until the next call.
 func (n *node) lookup(r *trace.Request) *query.IndexAnswer {
 	h, layout := n.index, n.cfg.events.sim.cfg.layout()
 	h.index.LookupKeys(layout.blockNames(r.Names), layout.blockTokens(), r.PromptTokens, &h.held)

@@ -10,9 +10,9 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// With events the product knows what the engines hold, on any number of nodes, also
-// after an engine or a node was away.
-func TestEventsTellWhatEnginesHold(t *testing.T) {
+// With KV events, the product knows what the engines hold, on any number of nodes, even after an
+// engine or a node was down.
+func TestKVEventsKeepEveryNodesIndexCurrent(t *testing.T) {
 	longtest.SkipIfShort(t)
 	profile, err := engine.ProfileNamed("70b")
 	if err != nil {
@@ -28,7 +28,7 @@ func TestEventsTellWhatEnginesHold(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		hearers := slices.Clone(s.events.hearers) // at the end they stop to hear
+		hearers := slices.Clone(s.events.hearers) // the nodes unsubscribe at the end of the run
 		if err := s.play(context.Background()); err != nil {
 			t.Fatal(err)
 		}

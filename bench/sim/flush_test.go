@@ -9,8 +9,9 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// checkDirectFlushes plays episodes that outgrow the cache, while a trainer updates the weights and empties the cache
-// every two minutes. It fails if flushes that bypass the gateway make all runs together over most times as long.
+// checkDirectFlushes runs RL episodes that outgrow the cache, while a trainer updates the weights
+// and empties the cache every two minutes. It fails if flushes that bypass the gateway increase the
+// total time of all runs by more than the factor most.
 func checkDirectFlushes(t *testing.T, layout Layout, runs uint64, most float64) {
 	const step = 2 * time.Minute
 	profile, _ := engine.ProfileNamed("8b")

@@ -8,19 +8,21 @@ import (
 	"kvca/router/queue/admission"
 )
 
-// heldPollEvery is how often held turns look for room besides when a request ends. The product does so
-// more often, which makes no difference to turns of seconds.
-const heldPollEvery = 500 * time.Millisecond // ZZ 100
+// heldPollEvery is how often queued sessions check for cache capacity, in addition to whenever a
+// request ends. The product checks more often, which makes no difference for turns that take
+// seconds.
+const heldPollEvery = 500 * time.Millisecond
 
-// releaseDelay is the time after which a held turn notices that it needs no room. The product wakes it at once; one look for all
-// turns of a burst keeps the simulation fast.
+// releaseDelay is the time after which a queued turn notices that it needs no extra cache. The
+// product wakes it at once, but one check for all turns of a burst keeps the simulation fast.
 const releaseDelay = 250 * time.Millisecond
 
-// limitEvery is how often a held turn reads its limit under router.AutoSessionWait.
+// limitEvery is how often a queued turn checks its wait limit under router.AutoSessionWait.
 const limitEvery = time.Second
 
-// heldTurns are the turns that wait for a place in a cache. As in the product, one node decides
-// when the next may go, by what it has heard from the others.
+// heldTurns simulates session admission. It holds the turns (requests of a session) that wait for a
+// "place", which is a session's cache reservation. As in the product, one node decides when the
+// next turn is admitted, based on the updates from the other nodes.
 type heldTurns struct {
 	sim                *simulation
 	nodes              productNodes
@@ -64,7 +66,7 @@ func (h *heldTurns) admit(j *job) {
 	h.poll()
 }
 
-// watchLimit ends a turn's wait at its limit.
+// watchLimit admits a turn when its wait reaches the limit.
 func (h *heldTurns) watchLimit(j *job, w *admission.Waiter) {
 	if !w.Waits() {
 		return
@@ -84,7 +86,7 @@ func (h *heldTurns) watchLimit(j *job, w *admission.Waiter) {
 	h.enter(j)
 }
 
-// withdraw frees the place of a turn that will not be answered, or ends its wait for one.
+// withdraw frees the place of a turn that will get no response, or ends its wait for a place.
 func (h *heldTurns) withdraw(j *job) {
 	if j.isHeld() {
 		h.scheduler.List.Drop(&j.waiter.Entry)
@@ -96,7 +98,8 @@ func (h *heldTurns) withdraw(j *job) {
 	}
 }
 
-// enter ends a turn's wait for a place, whether or not there is room, and passes it on to the queue for engines.
+// enter ends a turn's wait for a place, whether or not there is capacity, and passes it on to the
+// request queue.
 func (h *heldTurns) enter(j *job) {
 	j.place.Enter(h.nodes.nodeAt(j.node).present)
 	h.sim.figures.held.add((h.sim.loop.now - j.heldSince).Seconds())
@@ -105,8 +108,8 @@ func (h *heldTurns) enter(j *job) {
 	h.releaseSharers()
 }
 
-// releaseSharers lets turns go out of order that need no room any more, because a session that has entered holds nearly all of their
-// prompt.
+// releaseSharers admits, out of order, the turns that no longer need extra cache, because an
+// admitted session holds nearly all of their prompt.
 func (h *heldTurns) releaseSharers() {
 	if h.releasing {
 		return
@@ -122,7 +125,7 @@ func (h *heldTurns) releaseSharers() {
 	})
 }
 
-// poll looks for room for as long as turns wait.
+// poll checks for capacity periodically while turns wait.
 func (h *heldTurns) poll() {
 	if h.polling || h.scheduler.List.Len() == 0 {
 		return
@@ -135,7 +138,8 @@ func (h *heldTurns) poll() {
 	h.admitNext()
 }
 
-// room lets one turn enter at a time, since the deciding node must first hear where it went.
+// room returns 1 if there is a place for j, and otherwise 0. Only one turn is admitted at a time,
+// since the deciding node must first learn where it went.
 func (h *heldTurns) room(j *job) int {
 	if first := h.nodes.firstLive(); first.router.HasPlace(model, first.present, j.place.Bytes()) {
 		return 1
@@ -143,13 +147,13 @@ func (h *heldTurns) room(j *job) int {
 	return 0
 }
 
-// admitNext lets the next turn go if there is room.
+// admitNext admits the next turn if there is capacity.
 func (h *heldTurns) admitNext() {
 	s := h.sim
 	for _, a := range h.scheduler.Schedule(model, s.clock(), nil) {
 		j := a.Request.(*job)
 		s.afterMessage(j, false, func() {
-			if j.waiter == a.Waiter { // or its node was killed meanwhile
+			if j.waiter == a.Waiter { // otherwise its node was killed meanwhile
 				h.enter(j)
 			}
 			s.afterMessage(j, true, func() {

@@ -12,7 +12,8 @@ import (
 	"kvca/router/place"
 )
 
-// playBatch plays agents that need over twice the caches of two engines. It fails the test if a place is left behind.
+// playBatch runs agents that need over twice the caches of two engines. It fails the test if a
+// cache reservation (place) leaks.
 func playBatch(t *testing.T, edit func(*Config)) *Result {
 	t.Helper()
 	longtest.SkipIfShort(t)
@@ -40,7 +41,7 @@ func playBatch(t *testing.T, edit func(*Config)) *Result {
 	return result
 }
 
-func TestOverloadedAgentsTakeTurnsUnderAuto(t *testing.T) {
+func TestAutoSessionAdmissionSpeedsUpOverloadedAgents(t *testing.T) {
 	none := playBatch(t, func(c *Config) { c.SessionWait = 0 })
 	for _, nodes := range []int{1, 3} {
 		if auto := playBatch(t, func(c *Config) { c.Nodes = nodes }); auto.Held == 0 || auto.AnswerS > 0.75*none.AnswerS {
@@ -62,7 +63,7 @@ func TestAutoChangesNothingForClientsThatMayNotWait(t *testing.T) {
 	}
 }
 
-func TestTurnsAreHeldThroughFaults(t *testing.T) {
+func TestSessionAdmissionSurvivesFaults(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
 		got := playBatch(t, func(c *Config) {
 			c.Nodes = nodes
@@ -78,7 +79,7 @@ func TestTurnsAreHeldThroughFaults(t *testing.T) {
 	}
 }
 
-func TestClientsLeaveWhereverTheyWaitAndAskAgain(t *testing.T) {
+func TestClientsTimeOutAndRetryInEveryQueue(t *testing.T) {
 	for name, edit := range map[string]func(*Config){
 		"at an engine":   func(c *Config) { c.SessionWait = 0 },
 		"at a rival":     func(c *Config) { c.Policy = "smg" },
@@ -96,7 +97,8 @@ func TestClientsLeaveWhereverTheyWaitAndAskAgain(t *testing.T) {
 	}
 }
 
-// A real gateway can't tell a retry from a new request, so each try has the client's whole timeout.
+// A real gateway can't distinguish a retry from a new request, so each attempt has the client's
+// whole timeout.
 func TestAutoQueuesARetryAgain(t *testing.T) {
 	const agents = 200
 	var requests []trace.Request

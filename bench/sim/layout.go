@@ -41,7 +41,8 @@ func (c *Config) newLayoutFacts() *layoutFacts { return &layoutFacts{c.EngineLay
 
 func (l *layoutFacts) blockTokens() int { return l.Profile.BlockTokens }
 
-// unitsOf returns how many units so many blocks cover, to the nearest. A block of 544 tokens is no whole number of units.
+// unitsOf returns how many units the given blocks cover, rounded to the nearest. A block of 544
+// tokens, for example, is not a whole number of units.
 func (l *layoutFacts) unitsOf(blocks int) int {
 	return (blocks*l.blockTokens() + trace.UnitTokens/2) / trace.UnitTokens
 }
@@ -59,8 +60,10 @@ func (l *layoutFacts) blockNames(units []uint64) []uint64 {
 	return names
 }
 
-// requestBlocks returns the names of the blocks of a prompt, and of those that its answer fills. A trace names only the answers that
-// come back. With checkpoints the others get names from id, which is unique in a run, since an answer's end decides where a state is saved.
+// requestBlocks returns the block names of a prompt, and of the blocks that its response fills. A
+// trace has names only for responses that a later prompt repeats. With checkpoints, the other
+// responses get names derived from id, which is unique in a run, because a response's end decides
+// where a state is saved.
 func (l *layoutFacts) requestBlocks(r *trace.Request, id uint64) (prompt, answer []uint64) {
 	if l.Groups == 0 {
 		return r.Names, r.Answer
@@ -74,7 +77,8 @@ func (l *layoutFacts) requestBlocks(r *trace.Request, id uint64) (prompt, answer
 	return all[:promptBlocks], all[promptBlocks:]
 }
 
-// describe changes what an engine with full attention tells of its cache to what it tells with this layout.
+// describe converts the capacity that an engine with full attention would report into the capacity
+// that it reports with this layout.
 func (l *layoutFacts) describe(told *fleet.Capacity) {
 	if l.Groups == 0 {
 		return
@@ -84,15 +88,15 @@ func (l *layoutFacts) describe(told *fleet.Capacity) {
 	if l.StateSlots == 0 {
 		told.Layout.PoolTokens = l.Profile.KVTokens
 	}
-	if l.Blocks == 1 { // the metrics don't tell a window's length
+	if l.Blocks == 1 { // the metrics don't report a window's length
 		told.Layout.CheckpointTokens = l.CheckpointTokens()
 	}
 	told.GPUTokens = l.ToldTokens()
 	told.Tokens.Value = told.GPUTokens
 }
 
-// describeTier adds what an engine with this layout tells of a CPU tier of so many blocks. The tier has copies of the GPU's blocks, so
-// a smaller one adds nothing.
+// describeTier adds what an engine with this layout reports about a CPU tier of the given size. The
+// tier has copies of the GPU's blocks, so a tier that is smaller than the GPU cache adds nothing.
 func (l *layoutFacts) describeTier(told *fleet.Capacity, blocks int) {
 	if tokens := l.ToldTierTokens(blocks); tokens > told.GPUTokens {
 		told.Kind.Value = fleet.CacheTiers

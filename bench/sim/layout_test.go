@@ -11,14 +11,14 @@ import (
 	"kvca/router/fleet"
 )
 
-// hybrids are the caches with checkpoints.
+// hybrids are the configurations of hybrid models, whose caches have checkpoints.
 var hybrids = map[string]Config{
 	"linear":           {Layout: LinearAttention},
 	"window":           {Layout: SlidingWindow},
 	"linear on SGLang": {Layout: LinearAttention, SGLang: true},
 }
 
-func TestHitsEndWithTheBlocksOfTheProfilesStates(t *testing.T) {
+func TestHitsEndOnTheProfilesStateBlockBoundaries(t *testing.T) {
 	text := names(1, 100)
 	first := trace.Request{After: -1, PromptTokens: 1300, OutputTokens: 1100, Names: text[:10], Answer: text[10:18]}
 	second := trace.Request{After: 0, PromptTokens: 2500, OutputTokens: 1, Names: text[:19], FollowUp: true}
@@ -35,7 +35,7 @@ func TestHitsEndWithTheBlocksOfTheProfilesStates(t *testing.T) {
 	}
 }
 
-func TestFollowUpHitsTheLastAnswerWhereTheEngineDoes(t *testing.T) {
+func TestFollowUpHitsThePreviousResponseAsEachLayoutAllows(t *testing.T) {
 	text := names(1, 100)
 	first := trace.Request{After: -1, PromptTokens: 1300, OutputTokens: 1100, Names: text[:10], Answer: text[10:18]}
 	second := trace.Request{After: 0, PromptTokens: 2500, OutputTokens: 1, Names: text[:19], FollowUp: true}
@@ -50,7 +50,7 @@ func TestFollowUpHitsTheLastAnswerWhereTheEngineDoes(t *testing.T) {
 	}
 }
 
-func TestAnswerThatNeverComesBackFillsAHybridCache(t *testing.T) {
+func TestUnrepeatedResponseStillFillsAHybridCache(t *testing.T) {
 	for name, cfg := range hybrids {
 		cfg.Policy, cfg.Profile = "cost", round
 		s, _ := play(t, cfg, singles(0, answered(1, 2000)))
@@ -72,7 +72,8 @@ func TestTierRaisesTheHitsOfAHybrid(t *testing.T) {
 	}
 }
 
-// plainSlots hides what a router learns, so that a backend's status has only what its engine tells.
+// plainSlots hides what a router learns, so that a backend's status has only what its engine
+// reports.
 type plainSlots struct{ backend.Registry }
 
 // scrapedCapacity returns what the gateway reads from the metrics of a simulated server.
@@ -101,8 +102,8 @@ func scrapedCapacity(t *testing.T, cfg engine.ServerConfig) fleet.Capacity {
 	return fleet.Capacity{}
 }
 
-// A test of the engine's package holds the server's metrics to the metrics of real vLLM.
-func TestNodesAreToldWhatAGatewayReadsFromTheMetrics(t *testing.T) {
+// A test in package engine checks the simulated server's metrics against those of a real vLLM.
+func TestSimulatedCapacityMatchesWhatAGatewayScrapes(t *testing.T) {
 	for name, cfg := range hybrids {
 		for _, size := range []struct {
 			tokens int

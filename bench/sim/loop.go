@@ -8,9 +8,8 @@ import (
 	"time"
 )
 
-// loop is virtual time: what is to happen, in the order of its time. What is
-// due at the same moment happens in the order in which it was entered, so a run
-// repeats itself exactly.
+// loop is the event loop, which runs events in the order of their virtual time. Events that are due
+// at the same time run in the order in which they were scheduled, so a run is exactly reproducible.
 type loop struct {
 	now      time.Duration
 	sequence uint64
@@ -23,25 +22,25 @@ type loop struct {
 	busyAt time.Duration
 }
 
-// event is one thing that is to happen. It may be moved to another time as long
-// as it has not happened.
+// event is a scheduled action. It may be moved to another time until it has run.
 type event struct {
 	at       time.Duration
 	sequence uint64
-	place    int // in the agenda, absent where it is in none
+	place    int // its index in the agenda, or absent if it is not scheduled
 	do       func()
 	interval time.Duration // 0 unless it repeats
 }
 
 const absent = -1
 
-// at lets do happen at t, or now where t is over.
+// at schedules do at time t, or now if t has passed.
 func (l *loop) at(t time.Duration, do func()) { l.move(&event{place: absent, do: do}, t) }
 
-// after lets do happen when d has passed.
+// after schedules do after the duration d.
 func (l *loop) after(d time.Duration, do func()) { l.at(l.now+d, do) }
 
-// every lets do happen each interval, from the first on, for as long as the loop runs; but see skipIdleTime.
+// every runs do once per interval, starting after the first interval, for as long as the loop runs.
+// skipIdleTime may skip some calls.
 func (l *loop) every(interval time.Duration, do func()) {
 	e := &event{place: absent, interval: interval}
 	e.do = func() {
@@ -69,10 +68,10 @@ func (l *loop) drop(e *event) {
 	}
 }
 
-// attention is how many events pass between two looks at the context.
+// attention is the number of events between two checks of the context.
 const attention = 1 << 10
 
-// run lets things happen until over says so, or nothing is left.
+// run runs events until over returns true, or none is left.
 func (l *loop) run(ctx context.Context, over func() bool) error {
 	for n := 0; len(l.due) > 0 && !over(); n++ {
 		if n%attention == 0 && ctx.Err() != nil {
@@ -90,11 +89,13 @@ func (l *loop) run(ctx context.Context, over func() bool) error {
 	return nil
 }
 
-// idleMargin is for how long repeated events go on at both ends of an idle time, so that a gateway's view of its engines settles.
+// idleMargin is how long repeating events continue at both ends of an idle period, so that a
+// gateway's view of its engines is current.
 const idleMargin = 15 * time.Second
 
-// skipIdleTime leaves out the repeated events until shortly before the next other one. Recorded agents pause for days, and scraping
-// idle engines through those would take longer than all their requests.
+// skipIdleTime skips the repeating events until shortly before the next one-time event. Recorded
+// agents pause for days, and scraping idle engines through those pauses would take longer than all
+// their requests.
 func (l *loop) skipIdleTime() {
 	next := time.Duration(math.MaxInt64)
 	for _, e := range l.due {
@@ -146,23 +147,23 @@ func (a *agenda) Pop() any {
 	return e
 }
 
-// tasks are code that waits in virtual time: a reservation that asks another
-// node, pages that wait for credit. Each runs as a coroutine, one at a time, so
-// the order of things is the loop's and always the same.
+// tasks runs code that waits in virtual time, such as a reservation that asks another node, or a
+// state transfer that waits for flow-control credit. Each task is a coroutine, and only one runs at
+// a time, so the order of execution is deterministic.
 type tasks struct {
 	loop    *loop
 	running *task
 	closed  bool
 }
 
-// task is one run of such code.
+// task is one coroutine.
 type task struct {
 	next  func() (struct{}, bool)
 	stop  func()
 	yield func(struct{}) bool
 }
 
-// start runs code until it ends or waits for the first time.
+// start runs do as a task until it ends or first waits.
 func (s *tasks) start(do func()) {
 	t := &task{}
 	t.next, t.stop = iter.Pull(func(yield func(struct{}) bool) {
@@ -195,7 +196,8 @@ type waits struct {
 	list  []*waiting
 }
 
-// wait lets the running task wait until signal has an element or limit is over.
+// wait suspends the running task until signal fires or limit has passed. It reports whether signal
+// fired.
 func (w *waits) wait(signal <-chan struct{}, limit time.Duration) bool {
 	s := w.tasks
 	select {
@@ -228,7 +230,7 @@ func (w *waits) forget(one *waiting) {
 	}
 }
 
-// look resumes the tasks whose signal has come.
+// look resumes the tasks whose signal has fired.
 func (w *waits) look() {
 	for {
 		one := w.signalled()
@@ -252,8 +254,8 @@ func (w *waits) signalled() *waiting {
 	return nil
 }
 
-// close ends all waits, as if their time was over: what the tasks do after that
-// reaches nobody.
+// close ends all waits as if they had timed out. Whatever the tasks do afterwards reaches no other
+// node.
 func (w *waits) close() {
 	for len(w.list) > 0 {
 		one := w.list[0]

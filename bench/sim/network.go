@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// network carries frames between nodes: each pair's in order, each after the
-// delay, give or take a tenth, and some not at all.
+// network carries frames between nodes. Frames between two nodes stay in order, arrive after the
+// delay plus or minus a tenth, and may be lost.
 type network struct {
 	loop  *loop
 	rng   *rand.Rand
@@ -21,12 +21,12 @@ const frameHead = 8
 
 // wire is one direction between two nodes.
 type wire struct {
-	arrives time.Duration // of what was sent last
+	arrives time.Duration // when the last parcel arrives
 	sent    time.Duration // when the open parcel was begun
 	open    *parcel
 }
 
-// parcel is frames that were sent at the same moment: they arrive together.
+// parcel holds frames that were sent at the same moment, and arrive together.
 type parcel struct{ frames []frame }
 
 type frame struct {

@@ -19,38 +19,37 @@ import (
 	"kvca/state/ledger"
 )
 
-// node is what the product runs on one node to decide: its own router on the
-// loads and locations that it is given, and the backends as that node sees them.
-// Nothing in it knows whether loads and locations are shared with other nodes.
+// node is the routing state of one KVCA node: its router, which works on the given load and
+// location tables, and its view of the backends. It does not know whether those tables are shared
+// with other nodes.
 type node struct {
 	cfg       nodeConfig
 	router    *router.Router
 	locations tables.Locations
 	members   []*fleet.Backend // by number, nil where removed
-	present   []*fleet.Backend // the same without gaps: what a decision chooses from
+	present   []*fleet.Backend // members without the nil entries: the routing candidates
 	numbers   map[*fleet.Backend]int
 	scraped   []engineFigures // by number, at the last scrape
-	index     *nodeIndex      // what the engines tell, nil where nobody listens
+	index     *nodeIndex      // the KV index; nil without KV events
 }
 
 // nodeConfig is what a node is made of.
 type nodeConfig struct {
-	// router has its clock and its randomness.
+	// router includes the simulation's clock and random source.
 	router         router.Config
 	backends       int
 	noSessions     bool
 	unstreamed     bool
 	prefillEngines int
-	// capacity is what the engines tell of their caches.
+	// capacity is what the engines report about their caches.
 	capacity fleet.Capacity
 	// weight is the weight of a backend.
 	weight func(number int) float64
-	// events are what the engines publish, nil where nobody listens.
+	// events are the engines' KV events, or nil if they are off.
 	events *events
-	// opened is called for every backend that becomes known, before a decision sees
-	// it; nil for nobody.
+	// opened, if not nil, is called for every added backend before it can be routed to.
 	opened func(*fleet.Backend)
-	// closed is called for every backend that is removed, after that; nil for nobody.
+	// closed, if not nil, is called for every backend after its removal.
 	closed func(*fleet.Backend)
 }
 
@@ -78,7 +77,7 @@ func newNode(cfg nodeConfig, loads tables.Loads, locations tables.Locations) (*n
 	return n, nil
 }
 
-// end ends a node's life.
+// end unsubscribes a stopped node from the KV events.
 func (n *node) end() {
 	if n.cfg.events != nil {
 		n.cfg.events.leave(n)
@@ -88,7 +87,7 @@ func (n *node) end() {
 // backendID is a backend's name, the same on every node.
 func backendID(number int) string { return "backend-" + strconv.Itoa(number) }
 
-// add makes a backend known, healthy from the start.
+// add adds a backend, which is healthy from the start.
 func (n *node) add(number int) error {
 	b, err := n.router.Add(backendID(number))
 	if err != nil {
@@ -115,7 +114,7 @@ func (n *node) add(number int) error {
 	return nil
 }
 
-// remove forgets a backend. Tickets on it stay good.
+// remove removes a backend. Its outstanding tickets stay valid.
 func (n *node) remove(number int) {
 	b := n.members[number]
 	if b == nil {
@@ -137,15 +136,15 @@ func (n *node) list() {
 	n.present = slices.DeleteFunc(slices.Clone(n.members), func(b *fleet.Backend) bool { return b == nil })
 }
 
-// set changes a backend's standing.
+// set changes a backend's health state.
 func (n *node) set(number int, s fleet.Standing) {
 	if b := n.members[number]; b != nil {
 		b.SetStanding(s)
 	}
 }
 
-// look takes over what is configured and who answers, as a node that starts in
-// the midst of things finds out.
+// look copies which backends are configured and which are up, as a node that starts during the run
+// would discover.
 func (n *node) look(servers []*server) {
 	for i, v := range servers {
 		switch {
@@ -157,7 +156,7 @@ func (n *node) look(servers []*server) {
 	}
 }
 
-// slowStart lets a backend that has come back grow to its whole weight.
+// slowStart ramps a restarted backend up to its full weight.
 func (n *node) slowStart(l *loop, number int) {
 	b, began := n.members[number], l.now
 	if b == nil {
@@ -173,17 +172,17 @@ func (n *node) slowStart(l *loop, number int) {
 	step()
 }
 
-// slowStartStep is how often the pool looks at a backend's speed.
+// slowStartStep is how often the backend pool updates a backend's weight.
 const slowStartStep = 250 * time.Millisecond
 
-// void forgets what was learned of a backend, whose cache is empty.
+// void forgets what the node has recorded about a backend whose cache is now empty.
 func (n *node) void(number int) {
 	if b := n.members[number]; b != nil {
 		n.router.Void(b)
 	}
 }
 
-// routerRequest is the question of j for the router.
+// routerRequest builds the router's query for j.
 func (n *node) routerRequest(j *job) *query.Request {
 	r := routerRequest(j.request)
 	r.MaySplit = true
@@ -209,8 +208,8 @@ func (n *node) routerRequest(j *job) *query.Request {
 	return r
 }
 
-// route decides for j. The only error that the router has is that no backend is
-// left to try.
+// route chooses a backend for j. The router's only possible error is that no backend is left to
+// try.
 func (n *node) route(ctx context.Context, j *job) (backend int, ticket any) {
 	t, err := n.router.Route(ctx, n.routerRequest(j), n.present)
 	if err != nil {
@@ -219,8 +218,8 @@ func (n *node) route(ctx context.Context, j *job) (backend int, ticket any) {
 	return n.numbers[t.Backend], t
 }
 
-// begin and end pass on what became of j. They need no node, since the ticket
-// knows its own.
+// begin and end report the first token and the end of j to the router. They need no node, since the
+// ticket knows its node.
 func begin(j *job) { j.ticket.(*ticket.Ticket).Begin() }
 
 func end(j *job) {
@@ -235,8 +234,8 @@ func end(j *job) {
 	}
 }
 
-// How often a node vacuums its map, and how much it takes at a time: as the
-// product's own vacuum does.
+// These are the interval and the batch size with which a node removes expired block map entries, as
+// in the product.
 const (
 	vacuumInterval = 250 * time.Millisecond
 	vacuumStep     = 512
@@ -248,10 +247,10 @@ func (n *node) vacuum(now time.Duration) {
 	}
 }
 
-// scrapeInterval is how often the pool reads the metrics of a backend that works.
+// scrapeInterval is how often the backend pool reads the metrics of a healthy backend.
 const scrapeInterval = time.Second
 
-// engineFigures are what a scrape is compared with.
+// engineFigures are an engine's counters at one scrape, from which the next scrape computes deltas.
 type engineFigures struct {
 	engine.Stats
 	kvUsage float64
@@ -266,11 +265,12 @@ func (n *node) scrape(servers []*server) {
 	}
 }
 
-// readMetrics returns what the pool would make of an engine's metrics: of llama.cpp's for a cache of slots, and else of vLLM's.
+// readMetrics returns what the backend pool would derive from an engine's metrics: llama.cpp's for
+// a cache of slots, and otherwise vLLM's.
 func (n *node) readMetrics(v *server) fleet.Scrape {
 	was, now := n.scraped[v.number], engineFigures{v.Stats(), v.KVUsage()}
 	n.scraped[v.number] = now
-	// Queued is of the last step, so it may count requests that run by now.
+	// Queued dates from the last step, so it may count requests that are running by now.
 	running, reported := int64(v.Running()), int64(min(v.Running()+v.Queued(), v.active()))
 	s := fleet.Scrape{
 		EngineMetrics: fleet.EngineMetrics{Known: true, Running: running, Waiting: reported - running},
@@ -317,7 +317,8 @@ func newProduct(s *simulation) (*product, error) {
 	return p, nil
 }
 
-// start makes a node that knows nothing but the configuration and who answers.
+// start creates a node with empty state, which knows only the configuration and which backends are
+// up.
 func (p *product) start() (err error) {
 	cfg := &p.sim.cfg
 	if p.blocks, err = blockmap.New(blockmap.Config{MaxBytes: defaultMaxIndexBytes, TTL: cfg.TTL}); err != nil {
@@ -332,8 +333,8 @@ func (p *product) start() (err error) {
 	return nil
 }
 
-// nodeConfig is what the product's node of that number is made of, but for what a
-// cluster adds.
+// nodeConfig returns the configuration of the product's node with that number, without the parts
+// that a cluster adds.
 func (s *simulation) nodeConfig(number int) nodeConfig {
 	cfg := nodeConfig{router: s.cfg.Router, backends: s.cfg.Backends, weight: s.cfg.weightOf, events: s.events, noSessions: s.cfg.NoSessions, prefillEngines: s.cfg.PrefillEngines}
 	cfg.unstreamed = s.cfg.Unstreamed
@@ -365,12 +366,12 @@ func (p *product) flushed(backend int) { p.node.void(backend) }
 
 func (p *product) removed(backend int) { p.node.remove(backend) }
 
-// added can't fail: there is a free backend number, since there was one before.
+// added can't fail, because the backend's earlier removal has freed a backend number.
 func (p *product) added(backend int) { _ = p.node.add(backend) }
 
 func (p *product) killed(int) { p.node.end() }
 
-// started can't fail: it is as the first time.
+// started can't fail, since the same call succeeded at the start.
 func (p *product) started(_ int, ready func()) {
 	_ = p.start()
 	ready()

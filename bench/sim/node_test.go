@@ -7,7 +7,7 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-func TestScrapeHasThePrefillSinceTheLastOne(t *testing.T) {
+func TestScrapeReportsThePrefillSinceThePreviousScrape(t *testing.T) {
 	s, err := newSimulation(Config{Policy: "cost", Profile: engine.Profile8B}, singles(0, answered(1, 1)))
 	if err != nil {
 		t.Fatal(err)

@@ -8,7 +8,8 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// growingChats take turns, and grow from 2,000 tokens to so many and a little more.
+// growingChats returns interleaved chats that grow from 2,000 tokens to a little more than the
+// given length.
 func growingChats(chats uint64, tokens int) *trace.Trace {
 	tr := new(trace.Trace)
 	for chat := uint64(1); chat <= chats; chat++ {

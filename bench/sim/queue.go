@@ -15,24 +15,27 @@ import (
 	"kvca/router/ticket"
 )
 
-// pollInterval is how often the product's queue looks for room that peers or the end of a prefill have freed.
+// pollInterval is how often the product's queue checks for capacity that peers or the end of a
+// prefill have freed.
 const pollInterval = 20 * time.Millisecond
 
 // productNodes are the nodes of the product, one or many. Node 0 schedules the waiters of all.
 type productNodes interface {
 	nodeAt(number int) *node
-	// firstLive is node 0, or the next one that lives. Call it only while one does.
+	// firstLive returns the live node with the lowest number. At least one node must be live.
 	firstLive() *node
-	// run runs code on j's node that may wait for peers.
+	// run runs code on j's node as a task that may wait for peers.
 	run(j *job, code func())
-	// settle lets j's node tell its peers what has changed. It is unrelated to Pending.Settle, which ends a grant in the scheduler.
+	// settle lets j's node send its changes to its peers. It is unrelated to Pending.Settle, which
+	// ends a grant in the scheduler.
 	settle(j *job)
 }
 
 func (s *simulation) clock() time.Time { return time.Unix(0, int64(s.loop.now)) }
 
-// newWaiter sets j.waiter for a request that begins to wait. The gateway refuses none for that. Nor is a message to the scheduler lost, so
-// AlwaysSettles is set: a grant needs no timeout, and ends only with Pending.Settle.
+// newWaiter sets j.waiter for a request that begins to wait. The simulated gateway never rejects a
+// request for waiting. Messages to the scheduler are never lost, so AlwaysSettles is set: a grant
+// needs no timeout, and ends only with Pending.Settle.
 func (s *simulation) newWaiter(j *job, headStart time.Duration) *admission.Waiter {
 	t := s.tenantOf(j)
 	j.waiter = &admission.Waiter{
@@ -118,7 +121,7 @@ func (q *queue) Reserves(string) []waitlist.Reserves {
 
 func (q *queue) ReserveScope(pool string) string { return pool }
 
-// enqueue routes a request as soon as an engine has room for it.
+// enqueue routes a request as soon as an engine has capacity for it.
 func (s *simulation) enqueue(j *job) {
 	j.enqueued = s.clock()
 	switch q := s.queue; {
@@ -151,8 +154,9 @@ func (q *queue) estimate(j *job) router.Estimate {
 	return n.router.Estimate(r, n.present)
 }
 
-// wait sends a request to the scheduler. Its wait counts from when it was enqueued, also if it has been sent before. A request with little
-// to compute gets a head start over its tenant's others.
+// wait sends a request to the scheduler. Its wait counts from when it was enqueued, even if it has
+// been sent before. A request with little to compute gets a head start over its tenant's other
+// requests.
 func (q *queue) wait(j *job) {
 	q.hold(j, 0)
 	e, maxWait := q.estimate(j), q.sim.cfg.QueueWait
@@ -167,8 +171,9 @@ func (q *queue) wait(j *job) {
 	w.Timed = true
 	w.Units = e.Units
 	w.Demand = e.Demand
-	// In a large pool the scheduler would offer only the engines with most room. So the demand also names its "favorites", the engines that
-	// routing would choose at this moment. Behind a long queue those would be out of date.
+	// In a large pool, the scheduler would offer only the engines with the most capacity. So the
+	// demand also lists its "favorites", the engines that routing would choose at this moment. They
+	// are omitted behind a long queue, where they would become stale.
 	if n, r := q.requestOf(j); len(n.present) > admission.MaxSmallPool && q.scheduler.List.CountInClass(w.Class) < admission.ShortQueue {
 		w.Demand = n.router.WithFavorites(e.Demand, r, n.present)
 	}
@@ -217,9 +222,11 @@ func (q *queue) schedule() {
 	})
 }
 
-// bookAdmitted books a request on its grant. The request waits again if the granted engines are full, or if it "loses its home": its prompt
-// has been cached during the wait, and the grant has no engine that saves at least half as much as the best one. Either way Pending.Settle
-// frees the room that the scheduler has kept for the grant. The next wait begins one hop, a network delay, later.
+// bookAdmitted books a request on its grant. The request waits again if the granted engines are
+// full, or if it "loses its home": its prompt has been cached during the wait, and the grant has no
+// engine that saves at least half as much as the best one. Either way Pending.Settle frees the
+// capacity that the scheduler has kept for the grant. The next wait begins one hop, a network
+// delay, later.
 func (q *queue) bookAdmitted(j *job, a admission.Admission) {
 	losesHome := a.Demand.IsWorthReview() && q.estimate(j).Demand.LosesHome(a.Demand, a.Grant)
 	isBooked := !losesHome && q.book(j, a.Grant)
@@ -232,7 +239,7 @@ func (q *queue) bookAdmitted(j *job, a admission.Admission) {
 	})
 }
 
-// book routes a request. It returns false if that has found no room.
+// book routes a request. It returns false if no engine has capacity.
 func (q *queue) book(j *job, grant admission.Grant) bool {
 	n, r := q.requestOf(j)
 	r.NeedsSlot = true
@@ -255,7 +262,7 @@ func (q *queue) book(j *job, grant admission.Grant) bool {
 	return true
 }
 
-// hold sets the units that a request holds for its tenant.
+// hold sets the capacity units that a request occupies on behalf of its tenant.
 func (q *queue) hold(j *job, units int) {
 	if units != j.units {
 		q.scheduler.List.AddHeld(model, q.sim.tenantOf(j).Name, units-j.units, q.sim.clock())
@@ -263,7 +270,7 @@ func (q *queue) hold(j *job, units int) {
 	}
 }
 
-// release gives back the room of a request that has ended.
+// release frees the capacity of a request that has ended.
 func (q *queue) release(j *job) {
 	q.hold(j, 0)
 	q.sim.afterMessage(j, true, q.schedule)
@@ -277,12 +284,13 @@ func (q *queue) withdraw(j *job) {
 	q.release(j)
 }
 
-// pacesStreams reports whether the product times streams. Engines then have to report each token, which is slow.
+// pacesStreams reports whether the product measures the token rate of streams. Engines then have to
+// report each token, which is slow.
 func (c *Config) pacesStreams() bool {
 	return c.MaxActive == fleet.AutoMaxActive && slices.ContainsFunc(c.Tenants, func(t Tenant) bool { return t.Class != c.Tenants[0].Class })
 }
 
-// noteTokens passes so many further tokens of an answer to its node.
+// noteTokens reports further output tokens of j to its node.
 func (q *queue) noteTokens(j *job, tokens int) {
 	j.tokens += tokens
 	if t := j.ticket.(*ticket.Ticket); t.TimesEvents() {

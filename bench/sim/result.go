@@ -8,16 +8,17 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// Result is what a run came to. Its JSON form is what `kvca simulate` prints;
-// everything in it but WallS depends on the configuration and the trace alone.
+// Result is the outcome of a run. Its JSON form is what `kvca simulate` prints. Everything but
+// WallS depends only on the configuration and the trace.
 type Result struct {
 	Policy   string `json:"policy"`
-	Precise  bool   `json:"precise"` // it went by what engines published
+	Precise  bool   `json:"precise"` // routing used KV events
 	Nodes    int    `json:"nodes"`
 	Backends int    `json:"backends"`
 	Seed     uint64 `json:"seed"`
 	Requests int    `json:"requests"`
-	// Failed had no whole answer; Retried are attempts on another backend.
+	// Failed counts requests without a complete response. Retried counts further attempts on
+	// another backend.
 	Failed  int `json:"failed"`
 	Retried int `json:"retried"`
 
@@ -25,29 +26,33 @@ type Result struct {
 	HitRate float64 `json:"hit_rate"`
 	// FollowUpHitRate is the same over follow-ups.
 	FollowUpHitRate float64 `json:"follow_up_hit_rate"`
-	// Kept is the share of follow-ups that went where the request before them
-	// went, of those whose trace says which one that was; left out where none does.
+	// Kept is the fraction of follow-ups that went to the same backend as the previous request of
+	// their session. It counts only follow-ups whose previous request the trace identifies, and is
+	// omitted if there are none.
 	Kept float64 `json:"kept,omitempty"`
 	// TTFT is from the arrival at a gateway to the first token at the client.
 	TTFT Distribution `json:"ttft_s"`
-	// Split is how many requests had a prefill leg.
+	// Split is the number of requests that used disaggregated prefill.
 	Split int `json:"split"`
 	// AnswerS is the mean time from the arrival at a gateway to the last token at the client.
 	AnswerS float64 `json:"answer_s"`
-	// LastToken is the distribution of that time, over the requests that had a whole answer.
+	// LastToken is the distribution of that time, over the requests that had a complete response.
 	LastToken Distribution `json:"last_token_s"`
-	// TPOTS is the time per output token after the first, as a mean over the answers that have one.
+	// TPOTS is the time per output token after the first, as a mean over the responses with more
+	// than one token.
 	TPOTS float64 `json:"tpot_s"`
-	// RequestsPerS is whole answers a second, from the start of the run to the end of the last.
+	// RequestsPerS is the number of complete responses per second, from the start of the run to the
+	// end of the last response.
 	RequestsPerS float64 `json:"requests_per_s"`
-	// SessionS is the mean time from a session's start to its last answer.
+	// SessionS is the mean time from a session's start to its last response.
 	SessionS float64 `json:"session_s"`
 	// SlowestSessionS is the longest such time.
 	SlowestSessionS float64 `json:"slowest_session_s"`
-	// Held is how many turns waited for a place in a cache, and HeldS their mean wait.
+	// Held is the number of requests that session admission queued, and HeldS is their mean wait.
 	Held  int     `json:"held"`
 	HeldS float64 `json:"held_s"`
-	// Overdue is how many requests waited in the queue for longer than Config.QueueWait. The product would refuse them.
+	// Overdue is how many requests waited in the queue for longer than Config.QueueWait. The
+	// product would reject them.
 	Overdue int `json:"overdue,omitempty"`
 	// LoadCoV is the coefficient of variation of active requests over the
 	// backends, averaged over time.
@@ -55,21 +60,22 @@ type Result struct {
 	// ServedCoV is the coefficient of variation of the requests that the backends
 	// have served in all.
 	ServedCoV float64 `json:"served_cov"`
-	// MaxMeanComputed is what the busiest backend computed of prompts, over the mean.
+	// MaxMeanComputed is the ratio of the busiest backend's computed prompt tokens to the mean.
 	MaxMeanComputed float64 `json:"max_mean_computed"`
 	// PeerBytesPerS is what one node sent to others in a second.
 	PeerBytesPerS float64 `json:"peer_bytes_per_s"`
-	// Degraded counts the decisions that a node made without an answer from the node that owns the backend.
+	// Degraded counts the decisions that a node made without a reply from the node that owns the
+	// backend.
 	Degraded int `json:"degraded"`
-	// VirtualS is how long it took in virtual time, WallS in real time.
+	// VirtualS is the run's duration in virtual time, and WallS in real time.
 	VirtualS float64 `json:"virtual_s"`
 	WallS    float64 `json:"wall_s"`
 
 	// Tenants are in the order of Config.Tenants.
 	Tenants []TenantResult `json:"tenants,omitempty"`
-	// Clients are the kinds of client of a trace that names them, by their names.
+	// Clients has the results for each kind of client, if the trace labels its requests with one.
 	Clients map[string]ClientResult `json:"clients,omitempty"`
-	// Timeouts are the kinds of client of Config.Timeouts.
+	// Timeouts has the results for each entry of Config.Timeouts.
 	Timeouts []TimeoutResult `json:"timeouts,omitempty"`
 	// Stages are the stages of a trace that has several.
 	Stages []Stage `json:"stages,omitempty"`
@@ -77,7 +83,7 @@ type Result struct {
 	TTFTs []float64 `json:"-"`
 }
 
-// Distribution sums up many times, in seconds.
+// Distribution summarizes many times, in seconds.
 type Distribution struct {
 	Mean float64 `json:"mean"`
 	P50  float64 `json:"p50"`
@@ -85,15 +91,16 @@ type Distribution struct {
 	P99  float64 `json:"p99"`
 }
 
-// Stage is what became of one stage's requests, as a load generator counts them.
+// Stage summarizes one stage's requests, as a load generator would count them.
 type Stage struct {
 	Requests int     `json:"requests"`
 	HitRate  float64 `json:"hit_rate"`
-	// TTFT is from the sending to the first token at the client.
+	// TTFT is measured at the client, from sending the request to the first token.
 	TTFT Distribution `json:"ttft_s"`
-	// TokensPerS is of answers, from the first sending to the end of the last answer.
+	// TokensPerS is the output tokens per second over DurationS.
 	TokensPerS float64 `json:"tokens_per_s"`
-	// DurationS is from the first sending to the end of the last answer: the time that a step of rollouts takes.
+	// DurationS is the time from the first request to the end of the last response. For RL
+	// rollouts, this is the duration of one training step.
 	DurationS float64 `json:"duration_s"`
 }
 
@@ -132,32 +139,33 @@ type Answer struct {
 	PromptTokens, CachedTokens, OutputTokens int
 	// LoadedTokens of the prompt came from a CPU tier.
 	LoadedTokens int
-	// Waited says that its client sent it only after an earlier answer.
+	// Waited means that the client sent the request only after an earlier response.
 	Waited bool
-	// Backend is the number of the engine that answered.
+	// Backend is the number of the engine that served the request.
 	Backend int
-	// Request points into the trace that was played.
+	// Request points into the trace that was replayed.
 	Request *trace.Request
 }
 
-// figures are what is counted while a simulation runs. The simulation calls prefilled at a request's first token in the engine, seen when
-// that token reaches the client, decoded at its last token, and over when the request has ended, answered or not.
+// figures holds the counters of a running simulation. The simulation calls prefilled at a request's
+// first token in the engine, seen when that token reaches the client, decoded at its last token,
+// and over when the request has ended, answered or not.
 type figures struct {
 	sim     *simulation
-	ended   int // requests that are over
-	failed  int // of these, those without a whole answer
-	split   int // between a prefill and a decode engine
+	ended   int // requests that have ended
+	failed  int // of these, those without a complete response
+	split   int // requests with disaggregated prefill
 	retried int // further attempts on another backend
 
 	all, followUps tokens
-	kept, turns    int // follow-ups that went where the request before went, of those with one
+	kept, turns    int // follow-ups on the previous request's backend, and all follow-ups with a previous request
 	ttfts          []float64
 	stages         []stage
 	spread         float64   // sum of the samples' coefficients of variation
-	sessions       variation // of their lengths in seconds
+	sessions       variation // their durations in seconds
 	lastTokens     []float64 // seconds from arrival to the last token
-	perToken       variation // of each answer's seconds between two tokens
-	held           variation // seconds of each wait for a place
+	perToken       variation // each response's seconds per output token
+	held           variation // seconds of each wait in session admission
 	overdue        int
 	samples        int
 
@@ -177,17 +185,17 @@ func (t *tokens) add(j *job) {
 
 func (t *tokens) hitRate() float64 { return ratio(float64(t.cached), float64(t.prompt)) }
 
-// stage is what is counted of one stage of a trace that has several.
+// stage holds the counters of one stage of a trace that has several.
 type stage struct {
 	tokens
 	ttfts    []float64
 	requests int
 	output   int64
-	// from is when its first request was sent, to when its last was over.
+	// from is when its first request was sent, and to is when its last one ended.
 	from, to time.Duration
 }
 
-// stageOf is the stage of a request, nil where the trace has but one.
+// stageOf returns the stage of a request, or nil if the trace has only one.
 func (f *figures) stageOf(j *job) *stage {
 	if len(f.sim.clients.trace.Stages) == 0 {
 		return nil
@@ -225,7 +233,7 @@ func (f *figures) over(j *job) {
 // sampleInterval is how often loads are compared.
 const sampleInterval = 100 * time.Millisecond
 
-// prefilled counts what an engine says with a request's first token.
+// prefilled counts a request's cache hit and backend, when the engine generates its first token.
 func (f *figures) prefilled(j *job) {
 	f.all.add(j)
 	if j.request.FollowUp {
@@ -242,7 +250,7 @@ func (f *figures) prefilled(j *job) {
 	}
 }
 
-// decoded counts the speed of an answer, as the engine ends it.
+// decoded counts a response's time per token, when the engine finishes it.
 func (f *figures) decoded(j *job) {
 	if gaps := j.request.OutputTokens - 1; gaps > 0 {
 		f.perToken.add((f.sim.loop.now - j.firstToken).Seconds() / float64(gaps))
@@ -258,8 +266,8 @@ func (f *figures) seen(j *job, ttft time.Duration) {
 	}
 }
 
-// sample compares the loads of the engines that could take requests, where there
-// is one for each of them on average: with fewer, all differences are chance.
+// sample compares the loads of the available engines. It skips moments with less than one request
+// per engine, when all differences are due to chance.
 func (f *figures) sample() {
 	var active variation
 	for _, v := range f.sim.engines.servers {
@@ -274,7 +282,7 @@ func (f *figures) sample() {
 	f.samples++
 }
 
-// servedCoV is how differently many requests the engines have served.
+// servedCoV returns the coefficient of variation of the engines' served requests.
 func (f *figures) servedCoV() float64 {
 	var served variation
 	for _, v := range f.sim.engines.servers {
@@ -283,7 +291,7 @@ func (f *figures) servedCoV() float64 {
 	return served.coefficient()
 }
 
-// variation sums values up to tell how much they differ.
+// variation accumulates values for their mean and coefficient of variation.
 type variation struct{ n, sum, squares float64 }
 
 func (v *variation) add(x float64) { v.n, v.sum, v.squares = v.n+1, v.sum+x, v.squares+x*x }
@@ -309,7 +317,7 @@ func (f *figures) maxMean() float64 {
 	return ratio(float64(most)*float64(engines), float64(sum))
 }
 
-// ratio is a/b, 0 where b is 0: a share of nothing.
+// ratio returns a/b, or 0 if b is 0.
 func ratio(a, b float64) float64 {
 	if b == 0 {
 		return 0
@@ -317,7 +325,7 @@ func ratio(a, b float64) float64 {
 	return a / b
 }
 
-// distributionOf sorts its argument.
+// distributionOf summarizes a list of times. It sorts the list in place.
 func distributionOf(list []float64) Distribution {
 	if len(list) == 0 {
 		return Distribution{}

@@ -10,7 +10,7 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// rivals are nodes that decide by another router's rule.
+// rivals is a gateway whose nodes route by a model of another router.
 type rivals struct {
 	sim   *simulation
 	fleet *rival.Fleet
@@ -19,7 +19,7 @@ type rivals struct {
 // Engines with a CPU tier have full attention, so their blocks are the units that rivals ask for.
 var _ rival.TieredEngine = (*server)(nil)
 
-// scrape is how often a rival may look at engines and deliver what its nodes share.
+// scrape is how often a rival may poll the engines and exchange state between its nodes.
 const scrape = 50 * time.Millisecond
 
 func newRivals(s *simulation) (*rivals, error) {
@@ -60,7 +60,8 @@ func (r *rivals) route(j *job, decided decided) {
 		ID: j.number, Session: j.session.number, Names: j.request.Names,
 		PromptTokens: j.request.PromptTokens, OutputTokens: j.request.OutputTokens,
 	}
-	// j.leg rises whenever the job changes course. Admit calls back at once, unless the rival has a queue: then a later Release does.
+	// j.leg is incremented whenever the job changes course. Admit calls back at once, unless the
+	// rival has a queue. In that case a later Release calls back.
 	leg := j.leg
 	r.fleet.Admit(j.node, request, r.sim.loop.now, func() {
 		if j.leg != leg { // its node was killed while it waited
@@ -86,16 +87,15 @@ func (r *rivals) back(backend int)    { r.fleet.Restore(backend) }
 func (r *rivals) removed(backend int) { r.fleet.Remove(backend) }
 func (r *rivals) added(backend int)   { r.fleet.Restore(backend) }
 
-// A rival's node that is killed loses its clients only; what it knows is still
-// there when it comes back.
+// Killing a rival's node only disconnects its clients. Its state is still there when it comes back.
 func (r *rivals) killed(int)                  {}
 func (r *rivals) started(_ int, ready func()) { ready() }
 
 func (r *rivals) report(*Result) {}
 func (r *rivals) close()         {}
 
-// thunderAgent is the rule of that name, with one scheduler for all nodes. It is told each cache's whole
-// size, a CPU tier included, and the end of each agent.
+// thunderAgent is a gateway with ThunderAgent's scheduling rule, and one scheduler for all nodes.
+// It is given each cache's full size, including a CPU tier, and is notified when an agent ends.
 type thunderAgent struct {
 	sim  *simulation
 	rule rival.ThunderAgent
@@ -111,7 +111,7 @@ func newThunderAgent(s *simulation) *thunderAgent {
 	return t
 }
 
-// programOf names the agent or the conversation of a request.
+// programOf returns the ID of a request's agent or conversation.
 func programOf(j *job) uint64 { return cmp.Or(j.request.Agent, j.session.number) }
 
 func (t *thunderAgent) route(j *job, decided decided) {

@@ -12,7 +12,7 @@ import (
 	"kvca/router"
 )
 
-// steadyFor is the time in which the answers of steady agents are counted.
+// steadyFor is the time in which the responses of steady agents are counted.
 const steadyFor = 20 * time.Minute
 
 // steadyAgents returns agents whose prompts total twice the caches of cfg. None of them ends within steadyFor.
@@ -35,7 +35,7 @@ func steadyAgents(cfg Config) *trace.Trace {
 	return tr
 }
 
-// countSteadyAnswers returns how many answers each of steadyAgents gets within steadyFor.
+// countSteadyAnswers returns how many responses each of steadyAgents gets within steadyFor.
 func countSteadyAnswers(t *testing.T, cfg Config) []int {
 	tr := steadyAgents(cfg)
 	answers := make([]int, len(tr.Sessions))
@@ -52,7 +52,8 @@ func countSteadyAnswers(t *testing.T, cfg Config) []int {
 	return answers
 }
 
-// checkNoSteadyAgentLoses fails if an agent gets fewer answers than without turns.
+// checkNoSteadyAgentLoses fails if any agent gets fewer responses with session admission than
+// without it.
 func checkNoSteadyAgentLoses(t *testing.T, cfg Config) {
 	cfg.Policy, cfg.Delay = "cost", time.Millisecond
 	none := countSteadyAnswers(t, cfg)
@@ -83,7 +84,7 @@ func TestStudyNoSteadyAgentLosesOnThreeKnownFleets(t *testing.T) {
 	checkNoSteadyAgentLoses(t, Config{Nodes: 3, Backends: 3, Profile: engine.Profile70B, Layout: LinearAttention, Seed: 104})
 }
 
-func TestStudyNoSteadyAgentGetsFewerAnswersThanWithoutTurns(t *testing.T) {
+func TestStudyNoSteadyAgentGetsFewerResponsesWithSessionAdmission(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	seed := uint64(100)
 	for _, name := range []string{"70b", "deepseek-v3"} {
@@ -95,7 +96,8 @@ func TestStudyNoSteadyAgentGetsFewerAnswersThanWithoutTurns(t *testing.T) {
 			}
 		}
 	}
-	// With linear attention, a cache thrashes for minutes once holds end together. Whether that leaves an agent behind shows only in many fleets.
+	// With linear attention, a cache thrashes for minutes if many queued sessions reach their wait
+	// limit together. Only a large sample of fleets shows whether that makes an agent fall behind.
 	for seed := range uint64(60) {
 		checkNoSteadyAgentLoses(t, Config{Nodes: 1, Backends: 1, Profile: engine.Profile70B, Layout: LinearAttention, Seed: 2000 + seed})
 	}

@@ -23,7 +23,7 @@ import (
 	sessions "kvca/state/session"
 )
 
-// Run plays a trace in virtual time. It returns early only where ctx ends.
+// Run replays a trace in virtual time. It stops early only if ctx ends.
 func Run(ctx context.Context, cfg Config, t *trace.Trace) (*Result, error) {
 	began := time.Now()
 	s, err := newSimulation(cfg, t)
@@ -43,16 +43,16 @@ type simulation struct {
 	cfg     Config
 	loop    loop
 	engines *engines
-	events  *events // nil where the engines publish none
+	events  *events // nil without KV events
 	clients *clients
 	gate    gateway
 	figures figures
 	queue   *queue     // nil without Config.MaxActive
-	held    *heldTurns // nil unless sessions wait
-	// starting are nodes that were started and are not ready.
+	held    *heldTurns // nil without session admission
+	// starting marks the nodes that were started and are not ready yet.
 	starting []bool
 
-	tierOwner *engine.Engine // has made the shared tier; nil without one
+	tierOwner *engine.Engine // the engine that created the shared tier; nil without one
 }
 
 func newSimulation(cfg Config, t *trace.Trace) (*simulation, error) {
@@ -89,13 +89,13 @@ func (s *simulation) newGateway() (gateway, error) {
 	}
 }
 
-// play lets time pass until every request is over.
+// play runs the simulation until every request has ended, and then closes the gateway.
 func (s *simulation) play(ctx context.Context) error {
 	defer s.gate.close()
 	return s.playOpen(ctx)
 }
 
-// playOpen leaves the gateway as it is then.
+// playOpen is like play, but leaves the gateway open.
 func (s *simulation) playOpen(ctx context.Context) error {
 	s.loop.every(sampleInterval, s.figures.sample)
 	s.disturb()
@@ -106,36 +106,36 @@ func (s *simulation) playOpen(ctx context.Context) error {
 	return nil
 }
 
-// What chance decides has a source of its own each, so that one more throw of
-// the dice in one place changes nothing in another.
+// Each kind of random choice has its own source, so that an extra draw in one place changes nothing
+// in another.
 const (
 	chanceClients = iota
 	chanceRivals
 	chanceNetwork
-	chanceNodes // and those after it, one a node
+	chanceNodes // the first of the nodes' sources, one per node
 )
 
 func (s *simulation) newRand(concern int) *rand.Rand {
 	return rand.New(rand.NewPCG(s.cfg.Seed, uint64(concern)))
 }
 
-// job is one request of the trace on its way: from its client to a node, to an
-// engine, and back.
+// job is one request of the trace in flight: from its client to a node, to an engine, and back.
 type job struct {
-	// units is the room that the request holds for its tenant in the queue. It is unrelated to the units of a trace. enqueued is
-	// when it reached that queue.
+	// units is the capacity that the request holds for its tenant in the queue. It is unrelated to
+	// the units of a trace. enqueued is when it reached that queue.
 	units    int
 	enqueued time.Time
 	request  *trace.Request
 	session  *session
 	index    int    // in the session
 	number   uint64 // in the order of sending, unique
-	// conversation is the name that the proxy would derive from its tenant and its first message.
+	// conversation is the key that the proxy would derive from the tenant and the first message.
 	conversation sessions.Key
 	timeout      Timeout
-	gaveUp       int // how often its client has left
-	holds        int // how often it has waited for a place
-	// sentAt is when the client sent its latest try. A gateway sees each try as a new request, with a deadline of its own.
+	gaveUp       int // how often its client has timed out
+	holds        int // how often session admission has queued it
+	// sentAt is when the client sent its latest attempt. A gateway sees each attempt as a new
+	// request, with a deadline of its own.
 	sentAt time.Duration
 	// waiter is its entry in a queue of the product, nil unless it has waited there. heldSince is when its wait for a place began.
 	waiter    *admission.Waiter
@@ -144,38 +144,39 @@ type job struct {
 	node    int // where it was sent last
 	backend int // where that node sent it; none until then
 	tried   []int
-	ticket  any // the gateway's own, of the decision that holds
+	ticket  any // the gateway's handle for the current routing decision
 	place   *place.Place
 	id      uint64
 
-	// leg counts how often the request has changed course: it was sent anew, routed, or has ended. An event that later has planned is
-	// dropped if leg has changed since, so j.leg++ cancels them all. It is unrelated to the legs of a split request.
+	// leg counts how often the request has changed course, by being resent, routed or ended. An
+	// event that simulation.later has scheduled is dropped if leg has changed since, so j.leg++
+	// cancels all such events. It is unrelated to the legs of a disaggregated request.
 	leg        int
-	reserved   bool // the gateway has decided, and was not told of the end
+	reserved   bool // the gateway has routed it, and has not been notified of its end
 	begun      bool // the gateway has seen the first token
-	answered   bool // the gateway has seen the whole answer
-	split      bool // another engine computes its prompt
-	prefilling bool // and has not answered yet
-	failed     bool // there will be no answer, or no more of it
+	answered   bool // the gateway has seen the complete response
+	split      bool // a prefill engine computes its prompt
+	prefilling bool // the prefill engine has not responded yet
+	failed     bool // it will get no response, or no more of it
 
-	sent       time.Duration // first
-	arrived    time.Duration // first, at a gateway
-	ttft       time.Duration // from then until the gateway saw the first token
-	firstToken time.Duration // when the engine made it
-	tokens     int           // that the engine has reported after the first
-	cached     int           // prompt tokens that the engine had
-	reported   int           // the same as its answer says, -1 if that does not
+	sent       time.Duration // when it was first sent
+	arrived    time.Duration // when it first arrived at a gateway
+	ttft       time.Duration // from arrived until the gateway saw the first token
+	firstToken time.Duration // when the engine generated the first token
+	tokens     int           // output tokens that the engine has reported after the first
+	cached     int           // prompt tokens that the engine had cached
+	reported   int           // the cached tokens that the response reports; -1 if it omits them
 	loaded     int           // prompt tokens that came from a CPU tier
 }
 
-// closePlace ends the request's turn in a cache, if it has one.
+// closePlace ends the request's use of its session's cache reservation, if it has one.
 func (j *job) closePlace() {
 	j.place.Close(j.answered)
 	j.place = nil
 }
 
-// hop is the time between client and gateway, and between gateway and engine, one
-// way: a network within a data centre, and the work at either end.
+// hop is the one-way time between client and gateway, and between gateway and engine. It covers a
+// data centre network and the processing at both ends.
 const hop = 500 * time.Microsecond
 
 // attempts is how many backends a gateway tries a request on, as the product's
@@ -192,7 +193,7 @@ func (s *simulation) later(j *job, d time.Duration, do func()) {
 	})
 }
 
-// arrive is at the gateway, where the client's connection may be refused.
+// arrive handles a request's arrival at its node, which may be down and refuse the connection.
 func (s *simulation) arrive(j *job) {
 	if j.arrived == 0 {
 		j.arrived = s.loop.now
@@ -229,8 +230,8 @@ func (s *simulation) decided(j *job, backend int, ticket any) {
 	s.later(j, hop, func() { s.engines.submit(first, j) })
 }
 
-// The events that a request meets at an engine come here as they happen there;
-// the gateway learns of them one hop later, the client two.
+// refused and the following methods handle a request's events at the time at which they occur in
+// the engine. The gateway learns of them one hop later, and the client two.
 
 func (s *simulation) refused(j *job) {
 	s.later(j, hop, func() { s.broken(j) })
@@ -255,7 +256,7 @@ func (s *simulation) firstToken(j *job) {
 	}
 }
 
-// begin passes the first byte of an answer to the gateway, and on to the client.
+// begin passes the first byte of a response to the gateway, and on to the client.
 func (s *simulation) begin(j *job) {
 	j.begun = true
 	j.ttft = s.loop.now - j.arrived
@@ -286,7 +287,7 @@ func (s *simulation) done(j *job) {
 	})
 }
 
-// end tells the gateway that a request is over, if there is anything to tell.
+// end notifies the gateway that a request has ended, if the gateway has a reservation for it.
 func (s *simulation) end(j *job) {
 	if j.reserved {
 		j.reserved = false
@@ -295,8 +296,8 @@ func (s *simulation) end(j *job) {
 	}
 }
 
-// broken is a connection to an engine that broke or was refused: as long as no
-// byte has gone to the client, another backend is tried.
+// broken handles a connection to an engine that broke or was refused. If no byte has reached the
+// client yet, another backend is tried.
 func (s *simulation) broken(j *job) {
 	s.end(j)
 	j.tried = append(j.tried, j.backend)
@@ -308,8 +309,8 @@ func (s *simulation) broken(j *job) {
 	s.route(j)
 }
 
-// orphaned is a request whose node was killed. Its client sends it again, unless
-// it has had a part of the answer.
+// orphaned handles a request whose node was killed. Its client resends it, unless it has received
+// part of the response.
 func (s *simulation) orphaned(j *job) {
 	s.withdraw(j)
 	if j.begun || j.failed {
@@ -332,7 +333,7 @@ func (s *simulation) withdraw(j *job) {
 	}
 }
 
-// fail tells the client that there will be no answer, or no more of it.
+// fail reports to the client that it will get no response, or no more of it.
 func (s *simulation) fail(j *job) {
 	if !j.failed {
 		j.failed = true
@@ -344,14 +345,15 @@ func (s *simulation) fail(j *job) {
 	s.later(j, hop, func() { s.over(j) })
 }
 
-// unitBytes is how many bytes of CBR one name of the trace stands for.
+// unitBytes is the number of canonical (CBR) bytes that one unit of the trace stands for.
 const unitBytes = trace.UnitTokens * trace.BytesPerToken
 
-// maxMarks is how many marks the product's hasher keeps of one request.
+// maxMarks is the number of marks (hashes at message ends) that the product's hasher keeps per
+// request.
 const maxMarks = 8
 
-// routerRequest is what the product's router is asked for a request of the trace. The chain
-// is the trace's own, so it has no room to append to.
+// routerRequest builds the router's query for a request of the trace. The chain aliases the trace's
+// slice, so it is clipped to make appending safe.
 func routerRequest(r *trace.Request) *query.Request {
 	phase := cbr.Bootstrap
 	if r.FollowUp {
@@ -363,8 +365,8 @@ func routerRequest(r *trace.Request) *query.Request {
 	}
 }
 
-// sessionOf is the session that the proxy would find: an agent's by its headers, a long
-// conversation's by its opening.
+// sessionOf returns the session that the proxy would detect: an agent's from its headers, and a
+// long conversation's from its first request.
 func sessionOf(j *job) query.Session {
 	r := j.request
 	if r.Agent != 0 {
@@ -397,8 +399,8 @@ func continues(r, before *trace.Request) bool {
 	return r.Agent == before.Agent && (r.FollowUp || extends)
 }
 
-// opening returns the first request of j's conversation. It is nil in a trace of single requests that
-// knows no messages.
+// opening returns the first request of j's conversation. It is nil in a trace of single requests
+// without message boundaries.
 func (j *job) opening() *trace.Request {
 	if len(j.session.Requests) == 1 && j.request.Marks == nil {
 		return nil
@@ -406,8 +408,9 @@ func (j *job) opening() *trace.Request {
 	return j.session.openings[j.index]
 }
 
-// conversationOf names a conversation by its tenant and its first message, so that two with the same
-// beginning have one name. Where the trace does not show that message, a long prompt's beginning stands for it.
+// conversationOf derives a conversation's key from its tenant and its first message, so two
+// conversations with the same beginning share a key. If the trace does not show that message, the
+// beginning of a long prompt is used instead.
 func conversationOf(j *job, t Tenant) sessions.Key {
 	const longUnits = query.MinSessionBytes / unitBytes
 	name := j.session.number
@@ -426,8 +429,8 @@ func conversationOf(j *job, t Tenant) sessions.Key {
 // model is the one model that is served.
 const model = "m"
 
-// marksOf are the last marks of a request, without those at a block's end, where
-// the product sets none.
+// marksOf returns the last marks of a request. It omits those on a block boundary, where the
+// product sets none.
 func marksOf(marks []trace.Mark, blockSize int) []chain.Mark {
 	var list []chain.Mark
 	for _, m := range marks {
@@ -438,19 +441,19 @@ func marksOf(marks []trace.Mark, blockSize int) []chain.Mark {
 	return list[max(len(list)-maxMarks, 0):]
 }
 
-// A split request runs as vLLM's pull does: the prefill engine computes the prompt and one
-// token, the gateway then sends the request to the decode engine, and that loads what it lacks.
-// Transfers into one engine share its link, one after the other. The prefill engine does not
-// pin its blocks for that time.
+// Disaggregated prefill is simulated as in vLLM's pull mode. The prefill engine computes the prompt
+// and one token. The gateway then sends the request to the decode engine, which loads the KV cache
+// that it lacks. Transfers into one engine share its link, and run one after the other. The prefill
+// engine does not pin its blocks during that time.
 
-// handshake is what a transfer takes beyond its bytes.
+// handshake is the fixed time of a KV transfer.
 const handshake = 2 * time.Millisecond
 
 // maxPrefillLeg is the time after which the proxy has the decode engine compute the prompt again, since the prefill engine may soon free
 // its blocks. It is two thirds of the 30 s for which the proxy by default expects vLLM to keep them.
 const maxPrefillLeg = 20 * time.Second
 
-// setRole makes the first prefillEngines backends prefill engines, and the others their partners.
+// setRole makes the first prefillEngines backends prefill engines, and the others decode engines.
 func setRole(b *fleet.Backend, number, prefillEngines int) {
 	transfer := fleet.Transfer{Group: "simulated"}
 	switch {
@@ -469,11 +472,11 @@ func (s *simulation) firstEngine(j *job) int {
 	}
 	j.split, j.prefilling = true, true
 	s.figures.split++
-	return int(t.Prefill.Backend.Number) // its number, since runs with roles remove no backend
+	return int(t.Prefill.Backend.Number) // the backend number equals the index, since runs with roles remove no backend
 }
 
-// handOver follows the prefill engine's answer. It ends the reservation there, and submits the request to the decode engine once the tokens
-// that this one lacks have been transferred.
+// handOver handles the prefill engine's response. It ends the reservation there, and submits the
+// request to the decode engine once the tokens that the decode engine lacks have been transferred.
 func (s *simulation) handOver(j *job) {
 	s.later(j, hop, func() {
 		t := j.ticket.(*ticket.Ticket).Prefill
@@ -497,51 +500,51 @@ func (s *simulation) handOver(j *job) {
 	})
 }
 
-// gateway is the system under test as the simulation sees it: all its nodes, be
-// they the product's or a rival's. The simulation brings requests to it and tells
-// it what comes of them. All calls come from the loop, at its virtual time.
+// gateway is the system under test: all nodes of the product or of a rival. The simulation passes
+// requests to it and reports their outcomes. All calls come from the loop, in virtual time.
 //
 // For a request the simulation calls route, which passes the chosen backend to decided, at once or later, with a value that comes
 // back as j.ticket. begin follows at the first token, if there is one, and end once for each decision.
 //
-// Of a backend it tells that it is unreachable (lost), up again with an empty cache (back), or taken out of the configuration or
-// put back (removed, added). killed and started are about nodes.
+// For a backend, the simulation reports that it is unreachable (lost), up again with an empty cache
+// (back), or removed from or added to the configuration (removed, added). killed and started are
+// about nodes.
 type gateway interface {
-	// route chooses a backend for j, which is at node j.node and has failed on
-	// j.tried. It calls decided once, in the loop, now or later in virtual time,
-	// with the backend's number (none if no backend is left to try) and with what
-	// begin and end will find in j.ticket. It leaves j alone: if its node is killed
-	// meanwhile, the request goes elsewhere and this decision is not heard.
+	// route chooses a backend for j, which is at node j.node and has already failed on j.tried. It
+	// calls decided once, from the loop, now or later in virtual time. It passes the backend's
+	// number (none if no backend is left to try) and the value that begin and end will find in
+	// j.ticket. It does not modify j: if the node is killed meanwhile, the request goes elsewhere
+	// and this decision is ignored.
 	route(j *job, decided decided)
-	// begin: the first token has come.
+	// begin reports the first token of j.
 	begin(j *job)
-	// end: answered whole, failed, or abandoned; after begin or without, and once
-	// for each decision.
+	// end reports that j has completed, failed or been abandoned. It is called once for each
+	// decision, whether or not begin was.
 	end(j *job)
 
-	// lost: connections to the backend break or are refused.
+	// lost reports that connections to the backend break or are refused.
 	lost(backend int)
-	// back: it answers again, with an empty cache.
+	// back reports that the backend is up again, with an empty cache.
 	back(backend int)
-	// removed: the operator takes it out of the configuration.
+	// removed reports that the operator has removed the backend from the configuration.
 	removed(backend int)
-	// added: the operator puts it in again, as a new one.
+	// added reports that the operator has added the backend again, as a new one.
 	added(backend int)
 
-	// killed: a node is gone, with all that it knew. The requests on it are ended
-	// next, and that they end is nothing it could tell anybody.
+	// killed reports that a node has died and lost its state. Its requests are ended next, but the
+	// node can't report their ends to any peer.
 	killed(node int)
-	// started: it is there again, and takes requests from when it says so.
+	// started restarts a node, which calls ready when it accepts requests.
 	started(node int, ready func())
 
 	// report fills in what the gateway alone can know.
 	report(r *Result)
-	// close ends what still waits; nothing else is called after it.
+	// close ends everything that still waits. No other method is called after it.
 	close()
 }
 
-// decided takes a decision.
+// decided is the callback that receives a routing decision.
 type decided func(backend int, ticket any)
 
-// none stands for a backend where there is none.
+// none is the backend or node number that means "none".
 const none = -1

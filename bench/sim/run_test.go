@@ -13,7 +13,7 @@ import (
 	"kvca/state/chain"
 )
 
-func TestMarksAreThoseThatTheProductSets(t *testing.T) {
+func TestMarksMatchThoseOfTheProductsHasher(t *testing.T) {
 	var marks []trace.Mark
 	for i := range 12 {
 		marks = append(marks, trace.Mark{Name: uint64(i), Tokens: 64 * (i + 1)})
@@ -42,7 +42,7 @@ func TestSplitRequestIsComputedOnceAndWaitsForItsTransfer(t *testing.T) {
 	}
 }
 
-func TestClusterLeavesNoLoadOfEitherLeg(t *testing.T) {
+func TestClusterReleasesTheLoadOfBothPrefillAndDecode(t *testing.T) {
 	longtest.SkipIfShort(t)
 	cfg := Config{Policy: "cost", Nodes: 4, Backends: 5, PrefillEngines: 2, Profile: engine.Profile70B, Delay: time.Millisecond}
 	cfg.Router = router.DefaultConfig()

@@ -7,7 +7,7 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-func TestSharedTierGivesEveryRouterItsHitsAtTheTiersSpeed(t *testing.T) {
+func TestSharedTierRaisesHitsAndLoadsAtItsOwnSpeed(t *testing.T) {
 	const pause = 30 * time.Second
 	agents := pausingAgents(5, 8000, pause, pause, pause)
 	cfg := Config{Policy: "round-robin", Backends: 8, Profile: engine.Profile70B, CPUTier: 2}
@@ -24,7 +24,7 @@ func TestSharedTierGivesEveryRouterItsHitsAtTheTiersSpeed(t *testing.T) {
 func TestRivalWithEventsKeepsAgentsWhereTheirTierHasThem(t *testing.T) {
 	const pause = 30 * time.Second
 	profile := engine.Profile70B
-	profile.KVTokens = 12_000 // one agent
+	profile.KVTokens = 12_000 // room for one agent
 	_, r := play(t, Config{Policy: "llm-d-precise", Backends: 2, Profile: profile, CPUTier: 20}, pausingAgents(12, 8000, pause, pause, pause))
 	if r.Kept < 1 {
 		t.Errorf("%.2f of the turns stayed on their engine", r.Kept)

@@ -22,7 +22,7 @@ var round = engine.Profile{
 	PrefillStep: 10 * time.Millisecond, DecodeStep: 10 * time.Millisecond, PerPromptToken: 10 * time.Microsecond, KVTokens: 64_000,
 }
 
-// names are the names of n units of one prompt.
+// names returns the IDs of the first n units of the prompt with that number.
 func names(prompt uint64, n int) []uint64 {
 	list, before := make([]uint64, n), ring.Mix(prompt)
 	for i := range list {
@@ -32,7 +32,7 @@ func names(prompt uint64, n int) []uint64 {
 	return list
 }
 
-// prompt is a request of that many tokens, the beginning of a prompt.
+// prompt returns a request with the first tokens of the prompt with that number.
 func prompt(number uint64, tokens int) trace.Request {
 	return trace.Request{After: -1, PromptTokens: tokens, OutputTokens: 1, Names: names(number, tokens/trace.UnitTokens)}
 }
@@ -46,7 +46,8 @@ func singles(interval time.Duration, list ...trace.Request) *trace.Trace {
 	return t
 }
 
-// talks are conversations with turns of some hundred tokens after a system prompt that a few of them share, two a second.
+// talks returns conversations that start at a rate of two per second. Each has one of four system
+// prompts, and turns of several hundred tokens.
 func talks(seed uint64, sessions int) *trace.Trace {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	t, at := &trace.Trace{Name: "talks"}, time.Duration(0)
@@ -69,7 +70,7 @@ func talks(seed uint64, sessions int) *trace.Trace {
 	return t
 }
 
-// play runs a simulation to its end and lets the test look inside.
+// play runs a simulation to its end, and returns it together with its result.
 func play(t *testing.T, cfg Config, tr *trace.Trace) (*simulation, *Result) {
 	t.Helper()
 	s, err := newSimulation(cfg, tr)
@@ -84,11 +85,12 @@ func play(t *testing.T, cfg Config, tr *trace.Trace) (*simulation, *Result) {
 
 func near(a, b float64) bool { return math.Abs(a-b) < 1e-9 }
 
-func TestThreeRequestsByHand(t *testing.T) {
+func TestThreeRequestsMatchAManualCalculation(t *testing.T) {
 	for _, policy := range []string{"cost", "two-phase", "round-robin"} {
 		tr := singles(100*time.Millisecond, prompt(1, 266), prompt(1, 266), prompt(1, 256))
 		s, r := play(t, Config{Policy: policy, Profile: round}, tr)
-		// Three hops, a step, and 266, 10 and 128 tokens at 10 us: the last block of a prompt of whole blocks is computed again.
+		// Each TTFT is three hops, a step, and 266, 10 or 128 tokens at 10 us. A prompt that ends
+		// on a block boundary recomputes its last block.
 		want := []float64{1.5e-3 + 10e-3 + 10*10e-6, 1.5e-3 + 10e-3 + 128*10e-6, 1.5e-3 + 10e-3 + 266*10e-6}
 		for i, w := range want {
 			if !near(r.TTFTs[i], w) {
@@ -174,7 +176,8 @@ func TestClosedLoopHoldsAsManySessionsAsLanes(t *testing.T) {
 }
 
 func TestStageWaitsForTheEndOfTheOneBefore(t *testing.T) {
-	// The first stage's second request comes when its first is long over; the other stage's come together.
+	// The first stage's second request arrives long after its first has ended. The second stage's
+	// requests arrive together.
 	tr := singles(10*time.Second, prompt(1, 266), prompt(1, 266), prompt(1, 266), prompt(2, 266))
 	tr.Sessions[2].Start, tr.Sessions[3].Start = 0, 0
 	tr.Stages, tr.Pause = []int{2}, time.Second
@@ -231,7 +234,7 @@ func TestTooLongPromptFailsAndItsSessionGoesOn(t *testing.T) {
 	}
 }
 
-func TestFaultsOfAConfigurationComeTogether(t *testing.T) {
+func TestValidateReportsAllErrorsTogether(t *testing.T) {
 	cfg := Config{
 		Policy: "fastest", Nodes: -1, Backends: -1, Delay: -1, Loss: 1,
 		Disturb: []Disturbance{{}, {Kind: KillNode, Target: 3}, {Kind: RestartBackend, Down: -1}},
@@ -248,7 +251,7 @@ func TestFaultsOfAConfigurationComeTogether(t *testing.T) {
 	}
 }
 
-func TestUnplayableTraceIsRefused(t *testing.T) {
+func TestInvalidTraceIsRejected(t *testing.T) {
 	late := prompt(1, 200)
 	late.After = 0
 	whole := singles(0, prompt(1, 200), prompt(1, 200))

@@ -9,9 +9,11 @@ import (
 
 // Timeout is how long one kind of client waits for a first token.
 type Timeout struct {
-	// After is when it leaves and asks again, 0 for never. A request fails once it has been left MaxTries times.
+	// After is the time after which the client disconnects and retries, or 0 for never. A request
+	// fails after MaxTries timeouts.
 	After time.Duration
-	// Named is the timeout that it tells the gateway, 0 for none. A proxy on the way may make After shorter.
+	// Named is the timeout that the client declares to the gateway, or 0 for none. A proxy in
+	// between may make After shorter.
 	Named time.Duration
 }
 
@@ -21,15 +23,17 @@ const MaxTries = 10
 // patient is the client of a run without Config.Timeouts.
 var patient = Timeout{Named: 10 * time.Minute}
 
-// Unsure is a client of an SDK, around which a framework may leave after two minutes whatever the SDK names. A gateway holds it as one
-// that names two minutes, so `kvca simulate --client-timeout 2m` plays it.
+// Unsure is an SDK client inside a framework that may time out after two minutes, whatever timeout
+// the SDK declares. A gateway queues it like a client that declares two minutes, so `kvca simulate
+// --client-timeout 2m` simulates it.
 var Unsure = Timeout{After: place.MinAutoTimeout, Named: place.MinAutoTimeout}
 
-// TimeoutResult is what became of the requests of the clients with one Timeout.
+// TimeoutResult summarizes the requests of the clients with one Timeout.
 type TimeoutResult struct {
 	AfterS float64 `json:"after_s"`
 	NamedS float64 `json:"named_s"`
-	// Requests have ended, and Failed of them without a whole answer. GaveUp is how often a client left, and Held how often one was held.
+	// Requests counts the ended requests, and Failed those without a complete response. GaveUp
+	// counts client timeouts, and Held counts waits in session admission.
 	Requests int `json:"requests"`
 	Failed   int `json:"failed"`
 	GaveUp   int `json:"gave_up"`
@@ -45,7 +49,7 @@ func (s *simulation) timeoutOf(j *job) Timeout {
 	return s.cfg.Timeouts[j.session.number%uint64(len(s.cfg.Timeouts))]
 }
 
-// try sends a request, and leaves it at its client's timeout.
+// try sends a request, and schedules its client's timeout.
 func (s *simulation) try(j *job) {
 	j.sentAt = s.loop.now
 	s.resend(j)
@@ -55,12 +59,14 @@ func (s *simulation) try(j *job) {
 	s.loop.after(j.timeout.After, func() { s.leave(j) })
 }
 
-// isInTransit reports whether the product is about to answer a question of the request's, such as for a backend.
+// isInTransit reports whether the request is waiting for a message or a decision of the product,
+// such as the choice of a backend, and is not in a queue.
 func (s *simulation) isInTransit(j *job) bool {
 	return s.cfg.isProduct() && j.node != none && !j.reserved && (j.waiter == nil || !j.waiter.Waits())
 }
 
-// leave gives up a request that has had no first token, and sends it again.
+// leave handles a client's timeout: it cancels a request that has no first token yet, and resends
+// it.
 func (s *simulation) leave(j *job) {
 	if j.begun || j.failed {
 		return
