@@ -1,15 +1,18 @@
 // Package benchmark is `kvca bench`: it compares KVCA with another balancer on real engines.
 //
-// A run has four steps, which Benchmark.Run shows in order. It checks each engine with a few requests, which also
-// give its speeds. It sizes the load from those speeds, the caches and the duration. It plays rounds, in each of
-// which both sides play the same sessions to their end, with words of their own. Then it judges the rounds.
+// A run has four steps, which Benchmark.Run shows in order. It checks each engine with a few
+// requests, which also measure its speeds. It sizes the load from those speeds, the caches and the
+// duration. It runs several rounds, in each of which both sides send the same sessions to
+// completion, each with its own random text so that they share no cache. Then it derives a verdict
+// from the rounds.
 //
-// Side 0 ("ours") is KVCA, and side 1 ("theirs") the other balancer. sideTime is the time that is planned for one side in a
-// round. The judged requests are those that the verdict is on: all but a batch that runs beside them. The engines' counters of
-// tokens show whether a side's requests have reached exactly the listed engines.
+// Side 0 ("ours") is KVCA, and side 1 ("theirs") is the other balancer. To "play" a side is to send
+// it one round's load. sideTime is the time that is planned for one side in a round. The "judged"
+// requests are those that the verdict is based on: all except a background batch. The engines'
+// token counters show whether a side's requests have reached exactly the listed engines.
 //
-// Requests of one round wait for each other, so they are no independent samples. The verdict's interval comes
-// from the differences between rounds.
+// Requests of one round delay each other, so they are not independent samples. The verdict's
+// confidence interval comes from the differences between rounds.
 package benchmark
 
 import (
@@ -35,16 +38,16 @@ import (
 // Benchmark is one run. Its exported fields must not change once Run is called.
 type Benchmark struct {
 	Model string
-	// Engines has at least one.
+	// Engines must not be empty.
 	Engines []*Engine
 	// Sides are KVCA and the other balancer, in that order.
 	Sides [2]Endpoint
 	Load
-	// Duration bounds the whole run, the check included. With 0, the load decides.
+	// Duration bounds the whole run, the check included. 0 means the load's default duration.
 	Duration time.Duration
 	// Log gets the checks, the plan and a line for each side of a round.
 	Log io.Writer
-	// Secrets are keys, which are removed from all errors of servers.
+	// Secrets are API keys, which are redacted from all server errors.
 	Secrets []string
 
 	refusesIgnoreEOS atomic.Bool
@@ -52,8 +55,9 @@ type Benchmark struct {
 	playing          atomic.Pointer[tally] // nil before the first round
 }
 
-// Run runs the benchmark. If ctx ends during the rounds, it cancels its requests and reports what it has. It
-// fails if an engine or a side does not answer its first requests, or if the duration is too short for the load.
+// Run runs the benchmark. If ctx ends during the rounds, it cancels its requests and reports what
+// it has. It fails if an engine or a side does not respond to its first requests, or if the
+// duration is too short for the load.
 func (b *Benchmark) Run(ctx context.Context) (*Report, error) {
 	began := time.Now()
 	fmt.Fprintf(b.Log, "Checking %d engines with a few requests each. Load follows; Ctrl-C stops it.\n\n", len(b.Engines))
@@ -99,7 +103,7 @@ func (b *Benchmark) Progress() string {
 // clientTimeout is the default of OpenAI's and Anthropic's SDKs.
 const clientTimeout = 10 * time.Minute
 
-// newClient returns a client whose words no cache has seen.
+// newClient returns a client whose prompts are in no cache yet.
 func (b *Benchmark) newClient(e Endpoint) *load.SessionClient {
 	c := &load.SessionClient{HTTP: e.HTTP, URLs: e.URLs, Model: b.Model, Salt: rand.Uint64(), Timeout: clientTimeout}
 	if !b.refusesIgnoreEOS.Load() {
@@ -108,7 +112,8 @@ func (b *Benchmark) newClient(e Endpoint) *load.SessionClient {
 	return c
 }
 
-// secretPartBytes is the shortest start of a key that is removed from errors, whose bodies are cut off anywhere.
+// secretPartBytes is the shortest prefix of a key that is redacted from errors, since an error's
+// body may be truncated anywhere.
 const secretPartBytes = 8
 
 // errorText returns an error in one line, without the keys that a server may have quoted.
@@ -122,11 +127,12 @@ func (b *Benchmark) errorText(err error) string {
 	return strings.Join(strings.Fields(text), " ")
 }
 
-// sideTimeout is how long a side may take for one token, once the engines have answered.
+// sideTimeout is how long a side may take for a one-token request, once the engines have responded.
 const sideTimeout = 15 * time.Second
 
-// check first sends one token's request everywhere, so that a wrong address, key or model shows at once.
-// Then it probes all engines side by side, and then one of them with ever more requests at once.
+// check first sends a one-token request to every engine and side, so that a wrong address, key or
+// model shows at once. Then it probes all engines in parallel, and finally one of them with
+// increasing batch sizes.
 func (b *Benchmark) check(ctx context.Context) ([]EngineCheck, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, cmp.Or(b.Duration, defaultDuration)/2, errors.New("the check takes more than half of the run: want a longer --duration"))
 	defer cancel()
@@ -166,7 +172,8 @@ func (b *Benchmark) checkSide(ctx context.Context, side Endpoint) error {
 	return b.explain(ctx, "balancer "+side.Name, "--against-key-file", b.greet(ctx, side))
 }
 
-// greet asks for one token, which also loads the model. If a server refuses ignore_eos, no side sends it.
+// greet asks for one token, which also loads the model. If a server rejects ignore_eos, no side
+// sends it.
 func (b *Benchmark) greet(ctx context.Context, e Endpoint) error {
 	client, greeting := b.newClient(e), probeTurn(shortPromptTokens, 1)
 	err := client.Ask(ctx, greeting).Err
@@ -177,7 +184,7 @@ func (b *Benchmark) greet(ctx context.Context, e Endpoint) error {
 	return b.newClient(e).Ask(ctx, greeting).Err
 }
 
-// statusOf returns 0 for an error that is no response.
+// statusOf returns the HTTP status of an error, or 0 if there was no response.
 func statusOf(err error) int {
 	if refusal, ok := errors.AsType[*load.StatusError](err); ok {
 		return refusal.Status
@@ -213,7 +220,7 @@ func Advice(status int, text, keyFlag string) string {
 // lagInterval is the period of the timer whose delay shows a lack of CPU.
 const lagInterval = 50 * time.Millisecond
 
-// outageInterval is how often a round looks at the engines' health. That sends no request.
+// outageInterval is how often a round checks the engines' health. That check sends no request.
 const outageInterval = time.Second
 
 // round has the tallies of KVCA and of the other side.
@@ -221,8 +228,8 @@ type round [2]*tally
 
 func (r round) isComplete() bool { return r[0].complete && r[1].complete }
 
-// playRounds plays at least one round, and goes on while another is likely to end by the deadline. The last one is
-// incomplete if it did not, if ctx has ended, or after an outage.
+// playRounds runs at least one round, and continues while another is likely to end by the deadline.
+// The last round is incomplete if it missed the deadline, if ctx has ended, or after an outage.
 func (b *Benchmark) playRounds(ctx context.Context, w *workload, deadline time.Time) (rounds []round, outage error) {
 	settling := min(time.Until(deadline)/250, 5*time.Second) // for engines to become idle
 	deadline = deadline.Add(-settling - settleInterval)
@@ -234,7 +241,7 @@ func (b *Benchmark) playRounds(ctx context.Context, w *workload, deadline time.T
 		began := time.Now()
 		r := round{{side: b.Sides[0].Name, round: n}, {side: b.Sides[1].Name, round: n}}
 		rounds = append(rounds, r)
-		for _, side := range []int{n % 2, 1 - n%2} { // KVCA begins, so that it is the one to meet cold engines
+		for _, side := range []int{n % 2, 1 - n%2} { // KVCA goes first, so that it is the side that meets cold engines
 			t := r[side]
 			b.playing.Store(t)
 			outage = b.playSide(ctx, b.Sides[side], w, t)
@@ -255,8 +262,10 @@ func (b *Benchmark) playRounds(ctx context.Context, w *workload, deadline time.T
 	return rounds, nil
 }
 
-// hasClearVerdict reports whether further rounds are needless. Where a tier tells no size, agents take turns only after the first
-// evictions, so KVCA's first round is much slower. That round counts in the verdict, but is no reason to doubt the later ones.
+// hasClearVerdict reports whether further rounds are unnecessary. If the engines don't report the
+// size of their offloaded KV cache, session admission starts only after the first evictions, so
+// KVCA's first round is much slower. That round counts in the verdict, but is no reason to doubt
+// the later ones.
 func (w *workload) hasClearVerdict(ratios []float64) bool {
 	return isClear(ratios) || w.takesTurns && len(ratios) > 0 && isClear(ratios[1:]) && math.Log1p(changeOf(ratios).High) < -leastChange
 }
@@ -312,7 +321,8 @@ func play(ctx context.Context, sender *load.SessionClient, w *workload, t *tally
 	background.Wait()
 }
 
-// playBatch counts a prompt at its first token, since a full engine may write the rest much later.
+// playBatch sends the background batch. It counts a prompt at its first token, since a full engine
+// may generate the rest much later.
 func playBatch(ctx context.Context, sender load.SessionClient, w *workload, t *tally) {
 	sender.Members += batchMembers
 	sender.HTTP = withHeader(*sender.HTTP, batchHeader, batchHeaderValue)

@@ -16,7 +16,7 @@ import (
 	"kvca/proxy/backend"
 )
 
-func TestCheckSaysWhatAnEngineLacks(t *testing.T) {
+func TestCheckReportsWhatAnEngineLacks(t *testing.T) {
 	for name, c := range map[string]struct {
 		change   func(*fakeEngine)
 		notes    []string
@@ -179,7 +179,7 @@ func TestInterruptCancelsRequestsAndReportsWholeRounds(t *testing.T) {
 	}
 }
 
-func TestIgnoreEOSIsLeftOutOnBothSidesIfOneRefusesIt(t *testing.T) {
+func TestIgnoreEOSIsOmittedOnBothSidesIfOneRejectsIt(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		strict := handler(func(ctx context.Context, c chat) (*http.Response, error) {
 			if c.IgnoreEOS {
@@ -196,7 +196,7 @@ func TestIgnoreEOSIsLeftOutOnBothSidesIfOneRefusesIt(t *testing.T) {
 	})
 }
 
-func TestTooShortADurationNamesOneThatDoesBeforeAnyLoad(t *testing.T) {
+func TestTooShortDurationFailsBeforeAnyLoadAndSuggestsALongerOne(t *testing.T) {
 	for _, l := range []Load{{Workload: "agents"}, {Workload: "agents", Sessions: 10, PromptTokens: 300}, {Workload: tooManyAgents}, {Workload: chatsAndBatch}} {
 		inWorld(t, func(t *testing.T, w *world) {
 			w.Load, w.Duration = l, 40*time.Second
@@ -247,7 +247,7 @@ func TestOutageEndsTheRunWithoutAVerdict(t *testing.T) {
 	}
 }
 
-func TestAnswersOfUnequalLengthGetNoVerdict(t *testing.T) {
+func TestResponsesOfUnequalLengthGetNoVerdict(t *testing.T) {
 	for _, shortened := range [][]int{{0}, {1}, {0, 1}} {
 		inWorld(t, func(t *testing.T, w *world) {
 			for _, side := range shortened {
@@ -280,7 +280,7 @@ func TestDurationEndsARoundThatHangs(t *testing.T) {
 }
 
 // KVCA's side keeps the batch on one of the two engines, and the chats on the other.
-func TestChatsAreJudgedAndTheBatchStandsBesideTheVerdict(t *testing.T) {
+func TestVerdictIsOnTheChatsAndTheBatchIsReportedSeparately(t *testing.T) {
 	for want, shedsBatch := range map[string]bool{better: false, undecided: true} {
 		inWorld(t, func(t *testing.T, w *world) {
 			var texts atomic.Int64
@@ -373,7 +373,7 @@ func TestInterruptEndsTheSizingOfTheLoad(t *testing.T) {
 	})
 }
 
-func TestReportSaysHowToRunKVCAAsItRan(t *testing.T) {
+func TestReportShowsHowToServeWithTheSameSettings(t *testing.T) {
 	for want, r := range map[string]Report{
 		"kvca serve --config try.yaml\n": {Setup: Setup{Config: "try.yaml"}},
 		"docs/production.md":             {Nodes: 3},

@@ -17,16 +17,19 @@ const MinDuration, MaxDuration = 5 * time.Second, 24 * time.Hour
 const (
 	// defaultDuration is for the loads that shrink to fit it.
 	defaultDuration = 10 * time.Minute
-	// longRun bounds the duration that a load of a fixed size announces, unless minRounds take longer.
+	// longRun limits the default duration of a load with a fixed size, unless minRounds take
+	// longer.
 	longRun = time.Hour
 
-	// A load is sized for plannedRounds, and refused if minRounds don't fit. Spare time goes into further rounds.
+	// A load is sized for plannedRounds, and rejected if minRounds don't fit. Spare time goes into
+	// further rounds.
 	minRounds, plannedRounds, maxRounds = 3, 4, 10
 	// minTurns is the fewest requests of a client in a round. With fewer, first turns would decide the result.
 	minTurns = 4
 	// maxRoundRequests bounds the memory of a round's plan.
 	maxRoundRequests = 50_000
-	// spareShare is added to a duration that is advised, since the next check will measure other speeds.
+	// spareShare is the margin that is added to a suggested duration, since the next run's check
+	// will measure slightly different speeds.
 	spareShare = 0.05
 )
 
@@ -34,13 +37,14 @@ const (
 type planner struct {
 	Load
 	fleet fleet
-	// checkTime has passed before the first round.
+	// checkTime is the time that has already passed before the first round.
 	checkTime time.Duration
 }
 
-// plan returns the work of a round, and the most time for the whole run. A duration of 0 is the load's default.
-// If the duration is too short for the load, the error names one that would do. A large trace takes many seconds.
-// If ctx ends meanwhile, plan returns early, and the caller must discard its results.
+// plan returns the work of a round, and the time limit for the whole run. A duration of 0 means the
+// load's default. If the duration is too short for the load, the error suggests a sufficient one.
+// Planning a large trace takes many seconds. If ctx ends meanwhile, plan returns early, and the
+// caller must discard its results.
 func (p planner) plan(ctx context.Context, duration time.Duration) (*workload, time.Duration, error) {
 	given := duration > 0
 	if !given {
@@ -73,7 +77,7 @@ func (p planner) workloadFor(ctx context.Context, duration time.Duration) (*work
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	// The rest of a side's time is for what a full engine takes longer than an idle one.
+	// The rest of a side's time allows for a loaded engine being slower than an idle one.
 	const idleShare = 0.6
 	sideTime := seconds(idleShare * max(duration-p.checkTime, 0).Seconds() / (2 * plannedRounds))
 	switch {
@@ -154,7 +158,8 @@ func (p planner) fewerSessionsAdvice(ctx context.Context, w *workload) string {
 	return fmt.Sprintf(". The sessions need %.1f times the caches. For a load that fits them, use --sessions %d with %s", fill, p.Sessions, p.sufficientDuration(ctx, w))
 }
 
-// warnIfShrunk names the duration of the full load, if w has under half of its sessions or lengths.
+// warnIfShrunk warns, and suggests the duration for the full load, if w has less than half of the
+// full load's sessions or lengths.
 func (p planner) warnIfShrunk(ctx context.Context, w *workload) {
 	full, err := p.workloadFor(ctx, MaxDuration)
 	if err != nil || w.reaches(full, 0.5) {
@@ -173,28 +178,32 @@ const (
 	attentionTokens = 160_000
 	// Reading a full cache adds cacheReadSeconds to a step, and at most cacheReadSteps idle steps.
 	cacheReadSeconds, cacheReadSteps = 0.02, 3
-	// pacedBatchShare is the part of its throughput that a batch keeps when it gives way to chats.
+	// pacedBatchShare is the fraction of its throughput that a batch keeps when chats take
+	// priority.
 	pacedBatchShare = 0.6
 )
 
 // demand is the prefill and the memory that clients ask of a fleet, in tokens.
 type demand struct {
-	// fresh tokens must be computed, and repeated ones may come from a cache. Both are weighted for attention.
+	// fresh tokens must be computed, and repeated ones may come from a cache. Both are weighted by
+	// their attention cost.
 	fresh, repeated float64
 	// contexts is the sum of each client's mean prompt.
 	contexts float64
 	clients  int
 }
 
-// demandOf leaves text that many sessions share out of the repeated tokens, since it stays cached with any balancer.
+// demandOf returns the demand of the clients. Text that many sessions share does not count as
+// repeated tokens, since it stays cached with any balancer.
 func (f fleet) demandOf(clients []client) (d demand) {
-	const commonUses = 8 // from then on, a piece is in all caches
+	const commonUses = 8 // after this many uses per rank, a piece is in all caches
 	uses := make(map[load.Piece]int)
 	d.clients = len(clients)
 	for _, c := range clients {
 		var prompts, requests float64
 		for _, session := range c.sessions {
-			// These have each turn's tokens with its answer, and the common ones among them.
+			// total has each turn's tokens including its response, and common has those among them
+			// that many sessions share.
 			total, common := make([]float64, len(session)), make([]float64, len(session))
 			for i, turn := range session {
 				if turn.Continues != load.NoTurn {
@@ -232,8 +241,8 @@ func (f fleet) cacheFill(d demand) float64 {
 	return d.contexts / float64(f.engines*f.heldTokens(int(d.contexts)/max(d.clients, 1)))
 }
 
-// roundTime estimates how long both sides together take for a round, if the other side ignores the caches.
-// It only plans the run: the rounds that are played follow the clock.
+// roundTime estimates how long both sides together take for a round, if the other side ignores the
+// caches. It is used only for planning: the actual number of rounds depends on the clock.
 func (f fleet) roundTime(w *workload) (mean time.Duration) {
 	for round := range minRounds { // the rounds of a trace differ much
 		mean += f.bothSidesTime(w, w.clients(round, w.turns)) / minRounds
@@ -246,8 +255,9 @@ func (f fleet) bothSidesTime(w *workload, clients []client) time.Duration {
 	fill := f.cacheFill(d)
 	// These are the shares of the repeated tokens that each side computes again.
 	ourMisses, theirMisses := 0.0, min(max(fill, 1-1/math.Sqrt(float64(f.allRanks()))), 1)
-	// Caches that are too small lose nearly all, unless KVCA holds back the sessions that don't fit (takesTurns), or the clients are timed
-	// and so don't all run at once.
+	// Caches that are too small miss nearly always, unless KVCA's session admission queues the
+	// sessions that don't fit (takesTurns), or the clients start at recorded times and so don't all
+	// run at once.
 	if !f.hasCaches || fill > 1 && !w.takesTurns && !w.timed {
 		ourMisses, theirMisses = 1, 1
 	}
@@ -261,14 +271,15 @@ func (f fleet) bothSidesTime(w *workload, clients []client) time.Duration {
 		rest := f.longestClient(clients, step)
 		return max(ourPrefill, rest) + max(theirPrefill, rest)
 	}
-	shifts := max(fill, 1) // in which the clients run, since the engines have no room for all
+	shifts := max(fill, 1) // the clients run in this many shifts if the engines can't hold all at once
 	if f.slots > 0 {
 		shifts = max(shifts, float64(len(clients))/float64(f.engines*f.slots))
 	}
 	return ourPrefill + theirPrefill + 2*f.longestClient(clients, seconds(shifts*step.Seconds()))
 }
 
-// longestClient returns when the last client ends if prefill takes no time, and each token of an answer takes step.
+// longestClient returns when the last client ends if prefill takes no time, and each output token
+// takes step.
 func (f fleet) longestClient(clients []client, step time.Duration) (longest time.Duration) {
 	for _, c := range clients {
 		start := c.delay

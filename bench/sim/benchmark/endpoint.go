@@ -9,7 +9,7 @@ import (
 	"kvca/proxy/backend"
 )
 
-// Endpoint takes chats: an engine, a node or a balancer.
+// Endpoint is a server that accepts chat requests: an engine, a node or a balancer.
 type Endpoint struct {
 	Name string
 	// URLs are base addresses without /v1, at least one. Each request goes to a random one.
@@ -21,7 +21,8 @@ const (
 	// MaxSessions bounds Load.Sessions.
 	MaxSessions    = 4096
 	connectTimeout = 5 * time.Second
-	// idleTimeout is below the 5 s of vLLM, which a balancer of TCP connections passes on.
+	// idleTimeout is below vLLM's keep-alive timeout of 5 s, which also applies through a TCP
+	// balancer.
 	idleTimeout = 4 * time.Second
 )
 
@@ -46,7 +47,8 @@ func NewSide(name string, c backend.Config) (Endpoint, error) {
 	}, nil
 }
 
-// refuseRedirect keeps the load and the key from an address that the user has not named.
+// refuseRedirect keeps the load and the API key from going to an address that the user has not
+// specified.
 func refuseRedirect(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 
 // keyedTransport adds a bearer token, unless key is empty.

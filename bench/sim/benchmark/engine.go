@@ -20,13 +20,15 @@ type Engine struct {
 	Facts
 	// ReadMetrics may be called from any goroutine.
 	ReadMetrics func(context.Context) (backend.Reading, error)
-	// Outage says why the engine is out of service, or that it has restarted; "" if neither.
+	// Outage returns why the engine is out of service, or that it has restarted. It returns "" if
+	// neither is the case.
 	Outage func() string
-	// These sentences are shown if it lacks metrics, cached tokens in its answers, or a prefix cache.
+	// These sentences are shown if the engine lacks metrics, cached token counts in its responses,
+	// or a prefix cache.
 	MetricsNote, CachedTokensNote, CachingAdvice string
 }
 
-// Facts are what an engine says of itself. A number that it does not tell is 0.
+// Facts are what an engine reports about itself. A number that it does not report is 0.
 type Facts struct {
 	Kind          string `json:"engine"`
 	CacheTokens   int    `json:"cache_tokens,omitempty"`
@@ -80,8 +82,9 @@ const (
 	settleInterval = 50 * time.Millisecond
 )
 
-// readSettled reads the metrics until the engine is idle and its counters stand still, for at most limit.
-// Engines count a request a moment after its answer. Metrics that can't be read count as none.
+// readSettled polls the metrics until the engine is idle and its counters have stopped changing,
+// for at most limit. Engines count a request a moment after its response. Metrics that can't be
+// read are treated as absent.
 func (e *Engine) readSettled(ctx context.Context, limit time.Duration) backend.Reading {
 	deadline := time.Now().Add(limit)
 	ctx, cancel := context.WithTimeout(ctx, limit+metricsTimeout)
@@ -108,21 +111,24 @@ func (b *Benchmark) readEngines(ctx context.Context, limit time.Duration) []back
 	return readings
 }
 
-// countedBetween returns what an engine counted between two readings. ok is false without both, or after a restart.
+// countedBetween returns what an engine counted between two readings. ok is false if either reading
+// has no metrics, or after a restart.
 func countedBetween(before, after backend.Reading) (counted dialect.Counters, ok bool) {
 	counted, ok = after.Since(before.Counters)
 	return counted, ok && before.HasMetrics && after.HasMetrics
 }
 
-// engineUse says how the engines that wrote a side's answers differ from the listed ones.
+// engineUse describes how the engines that served a side's requests differ from the listed ones.
 type engineUse struct {
-	// unlistedShare is the part of the answers' tokens that the listed engines did not count, at most 1.
+	// unlistedShare is the fraction of the output tokens that the listed engines did not count, at
+	// most 1.
 	unlistedShare float64
-	// unused has the indexes of the listed engines that wrote nothing.
+	// unused has the indexes of the listed engines that generated nothing.
 	unused []int
 }
 
-// engineUseOf compares a side's answers with the engines' counters. It finds no difference if either is missing.
+// engineUseOf compares a side's responses with the engines' counters. It finds no difference if
+// either is missing.
 func engineUseOf(s *sums, c engineCounts) (use engineUse) {
 	if c.lacksGenerated || s.output == 0 {
 		return use

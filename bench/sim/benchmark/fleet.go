@@ -15,7 +15,7 @@ import (
 // fleet describes the engines by their medians, and by the shortest context.
 type fleet struct {
 	engines, ranks int
-	// cacheTokens and slots are of one engine, and 0 if they are unknown.
+	// cacheTokens and slots are per engine, and 0 if they are unknown.
 	cacheTokens, slots int
 	contextTokens      int
 	// layout is the cache layout of the engine with the median cache.
@@ -29,8 +29,9 @@ type fleet struct {
 	hasCaches            bool
 }
 
-// How much of an engine the sessions take. With these shares their contexts fit the caches if each is kept once, and
-// the engines keep up with a balancer that never hits.
+// These shares limit how much of an engine the sessions use. With them, the contexts fit the caches
+// if each is cached only once, and the engines keep up even with a balancer that never hits the
+// cache.
 const (
 	cacheShare   = 0.6  // of its cache
 	prefillShare = 0.25 // of a side's time in a round, to compute them all once
@@ -72,19 +73,21 @@ func fleetOf(checks []EngineCheck) fleet {
 // sessionCheckpoints is how many checkpoints a session keeps in a hybrid model's cache: its latest, and for a while the one before.
 const sessionCheckpoints = 1.5
 
-// heldTokens returns how many tokens a cache holds of sessions with that mean context, 0 if its size is unknown. The engine has logged
-// cacheTokens. With linear attention or sliding windows, that holds only for its longest prompts, since checkpoints take room too. Say
-// a pool has 400,000 tokens, and a session's checkpoints take 2,000. It holds 240,000 tokens of sessions with 3,000 each.
+// heldTokens returns how many tokens of sessions with the given mean context a cache holds, or 0 if
+// its size is unknown. cacheTokens is the size that the engine has logged. With linear attention or
+// sliding windows, that size is accurate only for the longest prompts, since checkpoints take
+// memory too. For example, if a pool has 400,000 tokens and a session's checkpoints take 2,000, it
+// holds 240,000 tokens of sessions with 3,000 each.
 func heldTokens(cacheTokens int, l recording.Layout, contextTokens int) int {
 	if l.MaxCheckpoints > 0 {
 		return min(cacheTokens, max(int(float64(l.MaxCheckpoints)/sessionCheckpoints), 1)*contextTokens)
 	}
 	kind, _ := l.Kind()
-	checkpoint := cmp.Or(l.CheckpointTokens, kind.InVLLM(engine.Profile{}, 0).CheckpointTokens()) // no engine tells a window's length
+	checkpoint := cmp.Or(l.CheckpointTokens, kind.InVLLM(engine.Profile{}, 0).CheckpointTokens()) // no engine reports a window's length
 	if checkpoint == 0 {
 		return cacheTokens
 	}
-	beyondContext := int(sessionCheckpoints*float64(checkpoint)) + l.BlockTokens // the last blocks are part empty
+	beyondContext := int(sessionCheckpoints*float64(checkpoint)) + l.BlockTokens // the last blocks are partly empty
 	return max(max(l.PoolTokens, cacheTokens)*contextTokens/(contextTokens+beyondContext), 1)
 }
 
@@ -112,10 +115,10 @@ func (f fleet) sessions(contextTokens int, sideTime time.Duration) int {
 	return min(max(n, ranks), MaxSessions)
 }
 
-// longestRequest is in tokens, with the answer.
+// longestRequest returns the most tokens that a request may have, including its response.
 func (f fleet) longestRequest() int { return int(contextShare * float64(f.contextTokens)) }
 
-// tokensWritten is how long an answer gets in that time on an idle engine.
+// tokensWritten returns how many tokens an idle engine generates for one request in that time.
 func (f fleet) tokensWritten(d time.Duration) int { return int(d.Seconds() * f.decodeSpeed) }
 
 func (f fleet) bytes(tokens int) int { return max(int(float64(tokens)*f.bytesPerToken), 1) }

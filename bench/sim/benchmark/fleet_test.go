@@ -16,7 +16,8 @@ import (
 	"kvca/state/ring"
 )
 
-// hybridFleet returns one simulated engine, and what the check finds of it.
+// hybridFleet returns the configuration of one simulated engine, and the fleet that the check would
+// find for it.
 func hybridFleet(kind engine.Attention) (sim.Config, fleet) {
 	cfg := sim.Config{Policy: "cost", Profile: engine.Profile8B, Layout: sim.Layout(kind)}
 	l := cfg.EngineLayout()
@@ -27,7 +28,8 @@ func hybridFleet(kind engine.Attention) (sim.Config, fleet) {
 	return cfg, fleetOf([]EngineCheck{{Facts: facts, PrefillSpeed: 40_000, DecodeSpeed: 150, bytesPerToken: 4}})
 }
 
-// keepsSessions reports whether an engine serves most later turns of so many sessions from its cache. Each turn adds 256 tokens.
+// keepsSessions reports whether an engine serves most follow-ups of the given number of sessions
+// from its cache. Each turn adds 256 tokens.
 func keepsSessions(t *testing.T, cfg sim.Config, sessions, contextTokens int) bool {
 	const turns, period = 5, 5 * time.Minute
 	work := new(trace.Trace)

@@ -86,7 +86,7 @@ func TestStudyFewAgentsRunThroughWholeNodesOn70B(t *testing.T) {
 	})
 }
 
-func TestStudyTooManyAgentsAreBetterWithin30MinutesOn70B(t *testing.T) {
+func TestStudyTooManyAgentsGetTheVerdictBetterWithin30MinutesOn70B(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	simtest.Test(t, func(t *testing.T) {
 		began := time.Now()

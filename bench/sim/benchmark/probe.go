@@ -17,17 +17,18 @@ import (
 	"kvca/internal/quantile"
 )
 
-// EngineCheck is what the check found of one engine.
+// EngineCheck is the result of checking one engine.
 type EngineCheck struct {
 	ID string `json:"id"`
 	Facts
 	// PrefillSpeed and DecodeSpeed are tokens a second, for one request.
 	PrefillSpeed float64 `json:"prefill_tokens_per_s"`
 	DecodeSpeed  float64 `json:"decode_tokens_per_s"`
-	// BatchSpeeds are the speeds of several requests at once on each rank. Only one engine is asked
-	// for them.
+	// BatchSpeeds are the speeds of several requests at once on each rank. Only one engine is
+	// measured.
 	BatchSpeeds plan.BatchSpeeds `json:"batch_speeds,omitempty"`
-	// RepeatHits says that a repeated prompt came from the cache, by the evidence of HitsFrom.
+	// RepeatHits means that a repeated prompt hit the cache. HitsFrom is the source of that
+	// information.
 	RepeatHits bool     `json:"repeat_hits"`
 	HitsFrom   string   `json:"hits_from"`
 	Notes      []string `json:"notes,omitempty"`
@@ -42,11 +43,11 @@ const (
 	firstPromptTokens   = 512
 	longestPromptTokens = 8192
 	probeAnswerTokens   = 33
-	// leastPromptBlocks lets most of a repeated prompt hit, although a hit ends with a whole block.
+	// leastPromptBlocks lets most of a repeated prompt hit, although hits consist of whole blocks.
 	leastPromptBlocks = 4
 )
 
-// Where hits are read from.
+// These are the possible sources of information on cache hits.
 const (
 	fromCounters = "counters"
 	fromAnswers  = "answers"
@@ -58,10 +59,11 @@ type prober struct {
 	engine *Engine
 	client *load.SessionClient
 	result EngineCheck
-	// enough is the time of a prefill that is long enough to measure, and of the wait for counters.
+	// enough is the prefill time that is long enough to measure, and also the time to wait for
+	// counters.
 	enough time.Duration
 
-	// long is the longest prompt that was sent. Its first token took prefill longer than overhead.
+	// long is the longest prompt that was sent. Its TTFT was overhead plus prefill.
 	long              load.Turn
 	overhead, prefill time.Duration
 }
@@ -82,7 +84,7 @@ func (b *Benchmark) probe(ctx context.Context, e *Engine) (EngineCheck, error) {
 	return p.result, err
 }
 
-// probeTurn returns a new prompt of about so many tokens.
+// probeTurn returns a new prompt of about promptTokens tokens.
 func probeTurn(promptTokens, answerTokens int) load.Turn {
 	half := func() []load.Piece {
 		return []load.Piece{{Seed: rand.Uint64(), Bytes: promptTokens * trace.BytesPerToken / 2}}
@@ -90,7 +92,7 @@ func probeTurn(promptTokens, answerTokens int) load.Turn {
 	return load.Turn{System: half(), User: half(), AnswerTokens: answerTokens}
 }
 
-// measureSpeeds times a short prompt with an answer, and then ever longer prompts.
+// measureSpeeds times a short prompt with a response, and then increasingly long prompts.
 func (p *prober) measureSpeeds(ctx context.Context) error {
 	short := p.client.Ask(ctx, probeTurn(shortPromptTokens, probeAnswerTokens))
 	if short.Err != nil {
@@ -139,7 +141,7 @@ func (p *prober) measureSharedStep(ctx context.Context) error {
 	return err
 }
 
-// checkCache repeats the long prompt, and then sends it as another tenant would.
+// checkCache repeats the long prompt, and then sends it with a cache salt, as another tenant would.
 func (p *prober) checkCache(ctx context.Context) (err error) {
 	e, r := p.engine, &p.result
 	// An engine may pass through all its ranks or slots before it comes back to the first.
@@ -175,7 +177,7 @@ func (p *prober) repeat(ctx context.Context) (hit bool, from string, err error) 
 		return 2*o.Answer.Cached > o.Answer.Prompt, fromAnswers, nil
 	}
 	counted, ok := countedBetween(before, p.engine.readSettled(ctx, p.enough))
-	if ok && counted.Queries > 0 && counted.Queries < 1.2*float64(o.Answer.Prompt) { // more are other clients'
+	if ok && counted.Queries > 0 && counted.Queries < 1.2*float64(o.Answer.Prompt) { // more queries would include other clients' requests
 		return 2*counted.Hits > counted.Queries, fromCounters, nil
 	}
 	return o.Answer.TTFT < p.overhead+p.prefill/2, fromTiming, nil
@@ -187,11 +189,12 @@ func (c *EngineCheck) note(applies bool, text string) {
 	}
 }
 
-// assumedContextTokens is for an engine that tells neither its context nor its cache. It is Ollama's default.
+// assumedContextTokens is for an engine that reports neither its context length nor its cache size.
+// It is Ollama's default.
 const assumedContextTokens = 4096
 
-// usableContext returns the tokens that one request may have with its answer. An engine with a few slots, such as
-// llama.cpp, may fail requests that outgrow its cache together.
+// usableContext returns the tokens that one request may have including its response. An engine with
+// a few slots, such as llama.cpp, may fail requests that outgrow its cache together.
 func (f *Facts) usableContext() int {
 	const fewSlots = 8
 	tokens := cmp.Or(f.ContextTokens, f.CacheTokens/cmp.Or(min(f.Slots, fewSlots), 4), assumedContextTokens)
@@ -206,17 +209,19 @@ const (
 	speedAnswerTokens = 96
 	// speedRequestTokens is what one of those requests may take of a cache, with its chat template.
 	speedRequestTokens = 256
-	// speedTimeShare is the part of a run that the batches may take.
+	// speedTimeShare is the fraction of a run that the batches may take.
 	speedTimeShare = 0.03
-	// minOverlap is the part of the last answers' time for which most others must run beside them.
+	// minOverlap is the fraction of the last responses' decode time during which most of the others
+	// must also be running.
 	minOverlap = 0.75
 )
 
 // batchSizes are the requests that each rank gets at once. A mixture of experts slows down most steeply below 16.
 var batchSizes = []int{4, 16, 64}
 
-// measureBatchSpeeds sets BatchSpeeds in the check of the engine with the median speed. All engines at once could overload this
-// client. The list ends before the first batch that the engine refuses or does not run at once, or that the run has no time for.
+// measureBatchSpeeds sets BatchSpeeds in the check of the engine with the median speed. All engines
+// at once could overload this client. The list ends before the first batch that the engine rejects
+// or does not run at once, or that the run has no time for.
 func (b *Benchmark) measureBatchSpeeds(ctx context.Context, checks []EngineCheck) {
 	speed := quantile.Of(checks, 0.5, func(c EngineCheck) float64 { return c.DecodeSpeed })
 	i := slices.IndexFunc(checks, func(c EngineCheck) bool { return c.DecodeSpeed == speed })
@@ -243,8 +248,8 @@ func (f *Facts) hasRoomFor(requests int) bool {
 	return requests <= cmp.Or(f.Slots, MaxSessions) && (f.CacheTokens == 0 || requests*speedRequestTokens <= heldTokens(f.CacheTokens, f.Layout, speedRequestTokens))
 }
 
-// batchSpeed sends so many short requests at once, and returns the tokens a second of each. It returns 0 if one fails, or if they
-// were not streamed side by side.
+// batchSpeed sends the given number of short requests at once, and returns the tokens per second of
+// each. It returns 0 if one fails, or if they were not streamed concurrently.
 func batchSpeed(ctx context.Context, client *load.SessionClient, requests int) float64 {
 	type stream struct {
 		first, last time.Duration // since the batch began
@@ -276,7 +281,7 @@ func batchSpeed(ctx context.Context, client *load.SessionClient, requests int) f
 	}
 	lastStart := streams[0].first
 	slices.SortFunc(streams, func(a, b stream) int { return cmp.Compare(a.last, b.last) })
-	together := streams[requests/4].last - lastStart // with drafts, a few lucky answers end early
+	together := streams[requests/4].last - lastStart // with speculative decoding, a few lucky responses end early
 	isBuffered := decoding <= lastStart.Seconds()/4
 	if isBuffered || together.Seconds() < minOverlap*decoding {
 		return 0

@@ -16,7 +16,7 @@ import (
 	"kvca/proxy/backend"
 )
 
-func TestBatchSpeedsAreThoseOfTheEnginesSteps(t *testing.T) {
+func TestMeasuredBatchSpeedsMatchTheEnginesStepTimes(t *testing.T) {
 	eightSlots, drafting := engine.Profile70B, engine.ProfileDeepSeekV3
 	eightSlots.MaxSeqs = 8
 	drafting.Drafts = 2

@@ -16,7 +16,8 @@ type Report struct {
 	// Verdict is on KVCA: better, worse or undecided.
 	Verdict string  `json:"verdict"`
 	Change  *Change `json:"answer_change"`
-	// RoundRatios has KVCA's mean answer time over the other side's, for each round that was judged.
+	// RoundRatios has the ratio of KVCA's mean end-to-end latency to the other side's, for each
+	// round that was judged.
 	RoundRatios []float64 `json:"round_ratios"`
 	Interrupted bool      `json:"interrupted"`
 	Warnings    []string  `json:"warnings"`
@@ -24,17 +25,18 @@ type Report struct {
 	Outage string `json:"outage,omitempty"`
 	// EnginesDiffer says that the other side did not use exactly the listed engines. There is no verdict then.
 	EnginesDiffer bool `json:"engines_differ,omitempty"`
-	// AnswersDiffer says that the sides' answers differ in length. There is no verdict then.
+	// AnswersDiffer says that the sides' responses differ in length. There is no verdict then.
 	AnswersDiffer bool `json:"answers_differ,omitempty"`
 	// Sides begins with KVCA.
 	Sides [2]Side `json:"sides"`
-	// HitsFrom is counters or answers, or empty if neither has the hits.
+	// HitsFrom is the source of the hit rates: "counters" or "answers" (the responses' usage), or
+	// empty if neither has them.
 	HitsFrom string `json:"hits_from,omitempty"`
 
 	Setup
 	// Nodes is the size of KVCA's cluster.
 	Nodes int `json:"nodes"`
-	// Duration is the bound of the whole run in seconds, as given or announced.
+	// Duration is the time limit of the whole run in seconds, as given or by default.
 	Duration  float64       `json:"duration_s"`
 	Model     string        `json:"model"`
 	Load      string        `json:"load"`
@@ -55,12 +57,12 @@ type Setup struct {
 	ReplacedFlags string `json:"replaced_flags,omitempty"`
 }
 
-// Batch has the figures of the batch that ran beside one side's chats.
+// Batch has the figures of the batch that ran concurrently with one side's chats.
 type Batch struct {
 	// Requests includes Failed.
 	Requests int `json:"requests"`
 	Failed   int `json:"failed"`
-	// PromptRate is in tokens a second, while chats began.
+	// PromptRate is the batch's prompt tokens per second, during the period in which chats started.
 	PromptRate *float64 `json:"prompt_tokens_per_s"`
 	// Elapsed is the mean of the seconds that a round's whole batch took. It is nil if the round was cut short.
 	Elapsed *float64 `json:"elapsed_s"`
@@ -85,15 +87,15 @@ func batchOf(rounds []round, side int) Batch {
 	return batch
 }
 
-// Side has one side's figures. Times are in seconds, and of the answered requests. Only HitRate and Batch
-// include a batch.
+// Side has one side's figures. Times are in seconds, and cover only successful requests. Only
+// HitRate and Batch include a batch.
 type Side struct {
 	Name string `json:"name"`
 	// Requests includes Failed, which includes Unfinished.
 	Requests   int `json:"requests"`
 	Failed     int `json:"failed"`
 	Unfinished int `json:"unfinished"`
-	// Answer and TPOT are means.
+	// Answer is the mean end-to-end latency. TPOT is a mean too.
 	Answer    *float64 `json:"answer_s"`
 	AnswerP90 *float64 `json:"answer_p90_s"`
 	TTFT      struct {
@@ -105,7 +107,7 @@ type Side struct {
 	OutputRate *float64 `json:"output_tokens_per_s"`
 	// HitRate is the share of prompt tokens that came from a cache, from 0 to 1.
 	HitRate *float64 `json:"hit_rate"`
-	// AnswerTokens is the mean length of an answer.
+	// AnswerTokens is the mean length of a response.
 	AnswerTokens *float64 `json:"answer_tokens"`
 	Batch        Batch    `json:"batch,omitzero"`
 }
@@ -149,7 +151,8 @@ func (r *Report) judge(rounds []round) {
 	r.Verdict = verdictOf(r.Change, r.Sides[0], r.Sides[1])
 }
 
-// hitSource is the same for both sides, so that they are measured alike.
+// hitSource returns the source of the hit rates. It is the same for both sides, so that they are
+// measured alike.
 func (r *Report) hitSource(rounds []round) string {
 	switch {
 	case !countsOf(rounds, 0).lacksHits && !countsOf(rounds, 1).lacksHits:
@@ -189,28 +192,31 @@ const (
 )
 
 const (
-	// leastChange is by how much the whole interval must differ from no change.
+	// leastChange is the minimum distance of the whole confidence interval from zero change that a
+	// verdict needs.
 	leastChange = 0.02
-	// failurePenalty is the time of a failed request, in times of its round's slowest request on either side.
+	// failurePenalty is the latency that a failed request counts as, as a multiple of its round's
+	// slowest request on either side.
 	failurePenalty = 2
-	// toleratedFailures is how much larger a share of its requests the winner may fail.
+	// toleratedFailures is how much higher the winner's failure rate may be.
 	toleratedFailures = 0.01
-	// lengthTolerance is by what share the sides' answers may differ in length.
+	// lengthTolerance is the relative amount by which the sides' response lengths may differ.
 	lengthTolerance = 0.05
 )
 
 // studentT has the 99.5th percentile of Student's t distribution, by the number of rounds.
 var studentT = [maxRounds + 1]float64{2: 63.657, 3: 9.925, 4: 5.841, 5: 4.604, 6: 4.032, 7: 3.707, 8: 3.499, 9: 3.355, 10: 3.250}
 
-// Change is KVCA's mean answer time against the other side's: -0.3 is 30 % less. Low and High bound its
-// 99 % confidence interval.
+// Change is the relative change of the mean end-to-end latency with KVCA: -0.3 is 30 % less than
+// the other side's. Low and High bound its 99 % confidence interval.
 type Change struct {
 	Mean float64 `json:"mean"`
 	Low  float64 `json:"low"`
 	High float64 `json:"high"`
 }
 
-// timeRatio returns KVCA's mean time over the other side's, with failures. ok is false if the round says nothing.
+// timeRatio returns the ratio of KVCA's mean latency to the other side's, with a penalty for
+// failures. ok is false if the round is incomplete or empty.
 func (r round) timeRatio() (ratio float64, ok bool) {
 	penalty := failurePenalty * max(r[0].slowest, r[1].slowest)
 	var means [2]float64
@@ -231,8 +237,8 @@ func timeRatios(rounds []round) []float64 {
 	return ratios
 }
 
-// isClear reports whether further rounds are needless. A run that looks after each round has several chances to be
-// wrong, so the change must hold in a much wider interval than the verdict's.
+// isClear reports whether further rounds are unnecessary. Testing after each round gives several
+// chances to be wrong, so the change must hold in a much wider interval than the verdict's.
 func isClear(ratios []float64) bool {
 	const widening = 3
 	if len(ratios) < minRounds {
@@ -261,13 +267,15 @@ func changeOf(ratios []float64) *Change {
 	return &Change{Mean: math.Expm1(mean), Low: math.Expm1(mean - margin), High: math.Expm1(mean + margin)}
 }
 
-// answersDiffer compares the shares of the tokens asked for that the sides got, which failed requests don't change.
+// answersDiffer reports whether the sides' response lengths differ. It compares the fraction of the
+// requested tokens that each side got, which failed requests don't affect.
 func answersDiffer(ours, theirs *sums) bool {
 	a, b := ratio(float64(ours.output), float64(ours.askedOutput)), ratio(float64(theirs.output), float64(theirs.askedOutput))
 	return a != nil && b != nil && max(*a, *b) > (1+lengthTolerance)*min(*a, *b)
 }
 
-// verdictOf lets no side win by refusing load, which makes its other answers faster.
+// verdictOf returns the verdict. No side can win by rejecting load, which would make its other
+// responses faster.
 func verdictOf(c *Change, ours, theirs Side) string {
 	moreFailures := ours.failedShare() - theirs.failedShare()
 	switch {
@@ -280,12 +288,13 @@ func verdictOf(c *Change, ours, theirs Side) string {
 }
 
 const (
-	// countTolerance is by what share the engines' tokens may differ from the tokens of the
-	// answers.
+	// countTolerance is the relative amount by which the engines' token counts may differ from
+	// those of the responses.
 	countTolerance = 0.05
 	// toleratedLag is how late one timer in ten may fire.
 	toleratedLag = 10 * time.Millisecond
-	// leastBytesPerToken bounds the tokens of a request that got no answer.
+	// leastBytesPerToken gives an upper bound for the prompt tokens of a request that got no
+	// response.
 	leastBytesPerToken = 3
 )
 
@@ -297,7 +306,7 @@ func (l *warningList) add(applies bool, format string, args ...any) {
 	}
 }
 
-// warnings lists what may have bent the result. It is never nil.
+// warnings lists what may have distorted the result. It is never nil.
 func (b *Benchmark) warnings(r *Report, w *workload, rounds []round) []string {
 	list := warningList{}
 	list.add(r.Outage != "", "The run ended early, because %s", r.Outage)
@@ -322,7 +331,7 @@ func (b *Benchmark) warnings(r *Report, w *workload, rounds []round) []string {
 	return append(list, w.warnings...)
 }
 
-// warnOfDuration says if the rounds took longer than planned.
+// warnOfDuration warns if the rounds took longer than planned.
 func warnOfDuration(list *warningList, rounds []round, duration time.Duration) {
 	whole := len(rounds)
 	if last := rounds[whole-1]; !last.isComplete() {
@@ -352,7 +361,7 @@ func warnOfLag(list *warningList, ours, theirs *sums) {
 		"Run it on an idle machine, or with fewer --sessions.", lag.Round(time.Millisecond))
 }
 
-// warnOfCounts compares the tokens that the engines counted with the tokens of a side's answers.
+// warnOfCounts compares the tokens that the engines counted with the tokens of a side's responses.
 func (b *Benchmark) warnOfCounts(list *warningList, side string, s *sums, c engineCounts) {
 	if c.lacksGenerated || s.output == 0 {
 		return

@@ -42,7 +42,7 @@ func checkVerdicts(t *testing.T, workload string, runs int) {
 				for side, slowdown := range slowdowns {
 					var requests atomic.Uint64
 					w.setSide(side, func(ctx context.Context, c chat) (*http.Response, error) {
-						// Requests of one instant get an order, so that a seed always has the same result.
+						// Order simultaneous requests, so that a seed always gives the same result.
 						time.Sleep(time.Duration(101*len(c.Messages[len(c.Messages)-1].Content) + c.MaxTokens))
 						c.slowdown = slowdown
 						return w.fakes[rand.NewPCG(2*seed+uint64(side), requests.Add(1)).Uint64()%2].serve(ctx, c)
@@ -82,7 +82,7 @@ func TestIntervalCoversTheTruthIn99Of100Runs(t *testing.T) {
 	}
 }
 
-func TestEndingWhenClearKeepsFalseVerdictsBelow1In100(t *testing.T) {
+func TestEarlyStoppingKeepsFalseVerdictsBelow1In100(t *testing.T) {
 	r, wrong := rand.New(rand.NewPCG(1, 2)), 0
 	for range 10_000 {
 		var ratios []float64

@@ -78,7 +78,7 @@ func startStreamEngine(b *testing.B) (url string) {
 	return "http://" + listener.Addr().String()
 }
 
-// serveStreams answers on the inherited socket, with one of vLLM's events for each token.
+// serveStreams serves on the inherited socket, with one of vLLM's events for each token.
 func serveStreams() error {
 	const token = `data: {"id":"chatcmpl-8f2a1c9d4b7e6a35","object":"chat.completion.chunk","created":1795977512,"model":"m",` +
 		`"choices":[{"index":0,"delta":{"content":" word"},"logprobs":null,"finish_reason":null,"token_ids":null}]}` + "\n\n"

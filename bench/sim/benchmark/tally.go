@@ -14,7 +14,7 @@ import (
 	"kvca/proxy/backend/dialect"
 )
 
-// tally is one side's part of a round.
+// tally holds one side's measurements in one round.
 type tally struct {
 	side  string
 	round int // from 0
@@ -26,20 +26,20 @@ type tally struct {
 	windowTokens atomic.Int64
 	window       time.Duration
 
-	complete bool // it met no interrupt, outage or deadline
+	complete bool // no interrupt, outage or deadline ended it
 	// before and after are the engines' metrics.
 	before, after []backend.Reading
 }
 
-// sums are what a side's clients saw.
+// sums are the totals that a side's clients measured.
 type sums struct {
 	// failed includes unfinished, the requests that were under way at the end of the duration.
 	answered, failed, unfinished int
 	errors                       errorCounts
 
-	// These are tokens of the answered requests. askedOutput is the sum of their max_tokens.
+	// These are tokens of the successful requests. askedOutput is the sum of their max_tokens.
 	prompt, cached, output, askedOutput int
-	// These bound what engines may have counted for the other requests.
+	// These are upper bounds for what the engines may have counted for the unsuccessful requests.
 	lostBodyBytes, lostOutput int
 
 	answerTime, decodeTime time.Duration
@@ -147,7 +147,8 @@ func countsOf(rounds []round, side int) engineCounts {
 			counted, ok := countedBetween(r[side].before[i], after)
 			c.total = c.total.Plus(counted)
 			c.byEngine[i] = c.byEngine[i].Plus(counted)
-			// The check has moved every counter that an engine has.
+			// The check has incremented every counter that an engine has, so 0 means that it is
+			// missing.
 			c.lacksHits = c.lacksHits || !ok || after.Queries == 0
 			c.lacksPrompt = c.lacksPrompt || !ok || after.Prompt == 0
 			c.lacksGenerated = c.lacksGenerated || !ok || after.Generated == 0
@@ -188,7 +189,7 @@ func (c *errorCounts) add(err error, n int) {
 	}
 }
 
-// commonest returns the zero value without errors.
+// commonest returns the most frequent kind of error, or the zero value if there are none.
 func (c errorCounts) commonest() (most errorCount) {
 	for _, count := range c {
 		if count.n > most.n {

@@ -17,7 +17,7 @@ const (
 	unknown   = "-"
 )
 
-// Text returns the report for people.
+// Text returns the report in human-readable form.
 func (r *Report) Text() string {
 	parts := []string{
 		r.setupText(),
@@ -85,7 +85,7 @@ func planText(w *workload, roundTime, duration time.Duration) string {
 	return text
 }
 
-// batchText returns the sentences that follow the verdict, or "" without a batch on both sides.
+// batchText returns the sentences that follow the verdict, or "" unless both sides ran a batch.
 func (r *Report) batchText() string {
 	ours, theirs := r.Sides[0].Batch.PromptRate, r.Sides[1].Batch.PromptRate
 	if ours == nil || theirs == nil || r.Change == nil {

@@ -20,8 +20,8 @@ const (
 	sessionPause     = 100 * time.Millisecond
 )
 
-// traceWorkload plays the peak of a file at its recorded times. With a number of sessions, or in a file without
-// times, so many of its conversations run at once.
+// traceWorkload replays the peak of a file at its recorded times. If sessions is set, or if the
+// file has no arrival times, a fixed number of its conversations run at once instead.
 func traceWorkload(r *recording.Recording, sessions int, f fleet, sideTime time.Duration) (*workload, error) {
 	c := &converter{fleet: f, longestAnswer: max(f.tokensWritten(sideTime/5), 1), addsSessionIDs: lacksSessionIDs(r)}
 	var w *workload
@@ -58,7 +58,8 @@ func traceOf(lines []*recording.Line) *trace.Trace {
 	return plan.Workload(&recording.Recording{Lines: lines}, 1)
 }
 
-// atRecordedTimes gives each round the next stretch of the lines, and begins again when no whole stretch is left.
+// atRecordedTimes gives each round the next sideTime of the lines, and starts over when less than
+// that is left.
 func (c *converter) atRecordedTimes(lines []*recording.Line, sideTime time.Duration) *workload {
 	var stretches [maxRounds][]client
 	rest := lines
@@ -79,7 +80,8 @@ func (c *converter) atRecordedTimes(lines []*recording.Line, sideTime time.Durat
 	}
 }
 
-// inLanes cuts the pauses, so that conversations get through several turns in a round.
+// inLanes replays the trace in a closed loop with a fixed number of clients (lanes). It shortens
+// the pauses, so that conversations get through several turns in a round.
 func (c *converter) inLanes(t *trace.Trace, lanes int, sideTime time.Duration) *workload {
 	all, longestPause := c.sessions(t), sideTime/turnsPerRound/2
 	if len(all) == 0 {
@@ -144,12 +146,12 @@ func (c *converter) warnings(r *recording.Recording) (list warningList) {
 	return list
 }
 
-// looseUnits is how many units at the end of a prompt its follow-up may lack. Mooncake's traces name 512 tokens
-// at once, and the name of a prompt's last block changes as it fills up.
+// looseUnits is how many units at the end of a prompt its follow-up may lack. Mooncake's traces
+// have one ID per 512 tokens, and the ID of a prompt's last block changes as the block fills up.
 const looseUnits = 4
 
-// converter turns a trace, which names the units of each prompt, into sessions that repeat real answers. The trace has no texts.
-// It has an id for each unit of 128 tokens, and equal ids become equal words.
+// converter turns a trace into sessions whose follow-ups repeat the engines' real responses. The
+// trace has no texts. It has an ID for each unit of 128 tokens, and equal IDs become equal words.
 type converter struct {
 	fleet          fleet
 	longestAnswer  int  // tokens
@@ -161,11 +163,12 @@ type converter struct {
 	tooLong, cutAnswers          int
 
 	converted []load.Session
-	// authors has, for each unit, the request that brought it, or the latest one that ended with it.
+	// authors maps each unit to the request that introduced it, or to the latest one that ended
+	// with it.
 	authors map[uint64]*placedRequest
 }
 
-// placedRequest is a request with the place of its turn.
+// placedRequest is a request with the position of its turn in the converted sessions.
 type placedRequest struct {
 	*trace.Request
 	session, turn int
@@ -195,8 +198,9 @@ func (c *converter) sessions(t *trace.Trace) []load.Session {
 	return c.converted
 }
 
-// place adds a request's turn. after is the request that it waits for, or nil. A turn refers to two earlier ones, which may differ: it is
-// sent once the turn After is answered, and its prompt begins with the prompt and answer of the turn that it Continues.
+// place adds a request's turn. after is the request that it waits for, or nil. A turn refers to two
+// earlier turns, which may differ: it is sent once the turn After has its response, and its prompt
+// begins with the prompt and response of the turn Continues.
 func (c *converter) place(r *trace.Request, after *placedRequest, start time.Duration) *placedRequest {
 	p := &placedRequest{Request: r, continues: c.continued(r, after), session: len(c.converted)}
 	turn := load.Turn{After: load.NoTurn, Continues: load.NoTurn, Pause: r.Think, AnswerTokens: min(r.OutputTokens, c.longestAnswer)}
@@ -237,7 +241,7 @@ func (c *converter) sessionID(r *trace.Request, after *placedRequest) uint64 {
 	return ring.Mix(uint64(c.requests) + 1)
 }
 
-// continued returns the request whose prompt and answer begin r's prompt, or nil.
+// continued returns the request whose prompt and response begin r's prompt, or nil.
 func (c *converter) continued(r *trace.Request, after *placedRequest) *placedRequest {
 	if !r.FollowUp {
 		return nil
@@ -262,7 +266,8 @@ func (c *converter) continued(r *trace.Request, after *placedRequest) *placedReq
 	return p
 }
 
-// writePrompt fills the prompt up to its recorded length, behind what it repeats.
+// writePrompt appends new text to the part that the prompt repeats, up to the prompt's recorded
+// length.
 func (c *converter) writePrompt(turn *load.Turn, p *placedRequest) {
 	written := 0
 	if earlier := p.continues; earlier != nil {

@@ -74,7 +74,7 @@ func TestRecordedTracesKeepTheirLengthsAndFollowUps(t *testing.T) {
 		if c.requests != recorded.Requests() || max(played-c.promptTokens, c.promptTokens-played) > played/1000 {
 			t.Errorf("%s: %d requests with %d tokens, want %d with %d", name, c.requests, played, recorded.Requests(), c.promptTokens)
 		}
-		if c.followUps == 0 || c.followUps < c.recordedFollowUps*7/10 { // the others branch off within a prompt
+		if c.followUps == 0 || c.followUps < c.recordedFollowUps*7/10 { // the others diverge in the middle of a prompt
 			t.Errorf("%s: %d of %d follow-ups", name, c.followUps, c.recordedFollowUps)
 		}
 		if _, err := traceWorkload(r, 0, fleet{contextTokens: 1}, time.Minute); err == nil {
@@ -83,7 +83,7 @@ func TestRecordedTracesKeepTheirLengthsAndFollowUps(t *testing.T) {
 	}
 }
 
-// promptTokens takes a byte for a token.
+// promptTokens returns the length of a turn's prompt, counting one byte as one token.
 func promptTokens(s load.Session, i int) (tokens int) {
 	for _, piece := range s[i].User {
 		tokens += piece.Bytes
@@ -94,7 +94,7 @@ func promptTokens(s load.Session, i int) (tokens int) {
 	return tokens
 }
 
-// The answers' lengths tell the sessions apart. The prompts of b don't grow.
+// The responses' lengths identify the sessions. The prompts of b don't grow.
 const namedSessionsCSV = `timestamp,session_id,prompt_tokens,completion_tokens
 2026-01-01T10:00:00Z,a,256,5
 2026-01-01T10:00:01Z,b,384,6

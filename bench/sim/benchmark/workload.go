@@ -24,17 +24,18 @@ type Load struct {
 	PromptTokens, AnswerTokens int
 }
 
-// workload is a Load on one fleet. In a round, both sides do all of the same work.
+// workload is a Load sized for one fleet. In a round, both sides do exactly the same work.
 type workload struct {
 	size
 	description string
 	warnings    warningList
 
-	// clients returns the clients of a round that are judged, each with so many turns. Equal
+	// clients returns a round's judged clients, each with the given number of turns. Equal
 	// arguments give equal clients.
 	clients func(round, turns int) []client
 	turns   int
-	// batch runs beside them. Its throughput is measured for batchWindow from the start, while chats begin.
+	// batch runs concurrently with the judged clients. Its throughput is measured for batchWindow
+	// from the start, while chats begin.
 	batch       []client
 	batchWindow time.Duration
 
@@ -44,11 +45,12 @@ type workload struct {
 	endsWhenClear bool // the run plays no more rounds than its verdict needs
 	timed         bool // clients begin at their own times, and not all at once
 	fixedSize     bool // it does not depend on the duration
-	takesTurns    bool // KVCA holds the sessions that don't fit the caches
-	tooSmall      bool // the duration has shrunk it until it measures nothing
+	takesTurns    bool // KVCA's session admission queues the sessions that don't fit the caches
+	tooSmall      bool // it had to shrink so much to fit the duration that it measures nothing
 }
 
-// size has a load's sessions at once, and its mean lengths in tokens. A figure that a trace decides is 0.
+// size has a load's concurrent sessions, and its mean lengths in tokens. A figure that a trace
+// decides is 0.
 type size struct{ sessions, promptTokens, answerTokens int }
 
 // reaches reports whether each figure is at least that share of full's.
@@ -71,7 +73,8 @@ type client struct {
 	delay, pause time.Duration
 }
 
-// takeTurns returns next(0), next(1) and so on, cut to so many turns in all. next must return no empty session.
+// takeTurns returns next(0), next(1) and so on, truncated to the given total number of turns. next
+// must not return an empty session.
 func takeTurns(turns int, next func(n int) load.Session) (sessions []load.Session) {
 	for turns > 0 {
 		s := next(len(sessions))
@@ -90,15 +93,16 @@ func countRequests(clients []client) (n int) {
 	return n
 }
 
-// shape describes a kind of traffic by its means, on engines that are large and fast enough.
+// shape describes a kind of traffic by its mean values, on engines that are large and fast enough.
 type shape struct {
 	noun                        string
 	contextTokens, answerTokens int
 	pause                       time.Duration
 	turns                       int
-	// These are parts of contextTokens: the system prompt, what only the first question has, and each question.
+	// These are fractions of contextTokens: the system prompt, the extra text of the first
+	// question, and each question.
 	system, opening, question float64
-	// systemPrompts is how many different ones there are. With 0 they are documents, one for each client.
+	// systemPrompts is the number of distinct system prompts. 0 means one document for each client.
 	systemPrompts int
 	sendsID       bool
 }
@@ -123,7 +127,7 @@ func Workloads() []string {
 	return append(slices.Sorted(maps.Keys(shapes)), tooManyAgents, chatsAndBatch)
 }
 
-// Below these lengths a run would measure nothing of use.
+// Below these lengths a run would measure nothing useful.
 const MinPromptTokens, MinAnswerTokens = 64, 2
 
 // fittedWorkload returns one of shapes, shrunk so that idle engines get through several turns in sideTime.
@@ -159,7 +163,7 @@ func (l Load) withLengths(s shape, f fleet) (shape, error) {
 	return s, nil
 }
 
-// workload returns so many sessions at once.
+// workload returns a load with the given number of concurrent sessions.
 func (s shape) workload(sessions int, f fleet) *workload {
 	return &workload{
 		size: size{sessions, s.contextTokens, s.answerTokens},
@@ -170,8 +174,8 @@ func (s shape) workload(sessions int, f fleet) *workload {
 	}
 }
 
-// clients draws the clients of a round. They begin within one turn's time, which keeps them out of
-// step.
+// clients draws the clients of a round. They begin within one turn's time, which keeps them from
+// being synchronized.
 func (s shape) clients(round, count, turns int, f fleet) []client {
 	s.systemPrompts = cmp.Or(s.systemPrompts, count)
 	gap := (s.pause + seconds(float64(s.answerTokens)/f.decodeSpeed)) / time.Duration(count)
@@ -184,7 +188,8 @@ func (s shape) clients(round, count, turns int, f fleet) []client {
 	return clients
 }
 
-// fit shortens what the fleet could not hold, or get through in time.
+// fit shortens the lengths and the pause until the fleet can hold the sessions and get through them
+// in time.
 func (s shape) fit(f fleet, sideTime time.Duration) shape {
 	turn := sideTime / turnsPerRound
 	sharing := min(cmp.Or(f.slots, minEngineSessions), minEngineSessions)
@@ -232,7 +237,8 @@ const (
 // Setting is an option of `kvca serve`, by its flag's name without dashes.
 type Setting struct{ Name, Value string }
 
-// SettingsFor returns what the manual advises for a workload's traffic, or nil if that is the defaults.
+// SettingsFor returns what the manual recommends for a workload's traffic, or nil if that is the
+// defaults.
 func SettingsFor(workload string) []Setting {
 	if workload == chatsAndBatch {
 		return []Setting{{"max-active", "auto"}, {"queue-wait", "10m"}}
@@ -240,11 +246,12 @@ func SettingsFor(workload string) []Setting {
 	return nil
 }
 
-// cacheOverload is the agents' prompts over the caches. It suffices to evict nearly every context before its next
-// turn, and more would only lengthen the run.
+// cacheOverload is the ratio of the agents' prompts to the caches. It suffices to evict nearly
+// every context before its next turn, and more would only lengthen the run.
 const cacheOverload = 1.8
 
-// tooManyAgents returns agents that outgrow the caches. It fails if it can't tell how many those are.
+// tooManyAgents returns agents that outgrow the caches. It fails if the cache size is unknown, or
+// the number of agents is out of range.
 func (l Load) tooManyAgents(f fleet) (*workload, error) {
 	if f.cacheTokens == 0 {
 		return nil, errors.New(tooManyAgents + " needs the size of the caches, which the engines don't report: want cache_tokens for each backend in --config")
@@ -269,19 +276,22 @@ func (l Load) tooManyAgents(f fleet) (*workload, error) {
 }
 
 const (
-	// The batch classifies texts that share nothing. Each rank has batchRequests of them open.
+	// The batch classifies texts that share nothing. Each rank has batchRequests of them in flight.
 	batchPromptTokens, batchAnswerTokens, batchRequests = 4000, 16, 32
 	// batchStartGap keeps the batch's first connections from overflowing a server's backlog.
 	batchStartGap = time.Millisecond
-	// batchMembers gives the batch the lowest priority. Both sides get it.
+	// batchMembers is the JSON field that gives the batch the lowest priority. Both sides get it.
 	batchMembers = `"service_tier":"flex",`
 	// This header marks the batch for a balancer that reads no bodies. It means nothing to KVCA.
 	batchHeader, batchHeaderValue = "X-Workload", "batch"
-	// Alone, the batch takes minBatchTime, or on slow engines as long as minBatchSteps of its prompts or of a chat's answers.
+	// On its own, the batch takes minBatchTime. On slow engines, it takes as long as minBatchSteps
+	// of its prompts or of a chat's responses.
 	minBatchTime, minBatchSteps = time.Minute, 8
-	// With fewer than enoughChats, chance decides a round. On a small fleet the batch is up to twice as long for them.
+	// With fewer than enoughChats, a round's result is mostly chance. On a small fleet, the batch
+	// is made up to twice as long to reach that number.
 	enoughChats = 20
-	// Chats begin between these shares of that time, so that they meet the batch on both sides.
+	// Chats begin between these fractions of the batch's time, so that they overlap with the batch
+	// on both sides.
 	firstChatShare, lastChatShare = 0.1, 0.8
 	// Without the batch, each rank would run rankChats at once. They take at most chatPrefillShare of its prefill.
 	rankChats, chatPrefillShare = 4, 0.15
@@ -326,7 +336,7 @@ func (l Load) chatsAndBatch(f fleet) (*workload, error) {
 	return w, nil
 }
 
-// chatsPerSecond returns how often a chat begins beside the batch.
+// chatsPerSecond returns how often a chat begins during the batch.
 func (l Load) chatsPerSecond(s shape, f fleet) float64 {
 	chatSeconds := chatTurns*float64(s.answerTokens)/f.decodeSpeed + s.pause.Seconds()
 	if l.Sessions > 0 {
@@ -339,7 +349,7 @@ func (l Load) chatsPerSecond(s shape, f fleet) float64 {
 	return min(atOnce/chatSeconds, chatPrefillShare*f.prefillSpeed*float64(f.allRanks())/float64(s.contextTokens))
 }
 
-// batchClients deals texts of that mean length to clients that never pause.
+// batchClients distributes texts of the given mean length among clients that never pause.
 func batchClients(texts, textTokens int, f fleet) []client {
 	r := rand.New(rand.NewPCG(uint64(texts), 0))
 	clients := make([]client, min(batchRequests*f.allRanks(), texts, MaxSessions/2)) // the chats need room in KVCA's queue too

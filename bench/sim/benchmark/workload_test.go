@@ -8,13 +8,13 @@ import (
 	"time"
 )
 
-// two70B is what the check finds of two simulated 70B engines.
+// two70B is the result of the check for two simulated 70B engines.
 var two70B = fleet{
 	engines: 2, ranks: 1, cacheTokens: 461_376, contextTokens: 131_072, prefillSpeed: 9300, decodeSpeed: 76, bytesPerToken: 4,
 	overhead: 30 * time.Millisecond, sharedStep: 14 * time.Millisecond, hasCaches: true,
 }
 
-// lastNumber returns the number behind the last mention of a flag.
+// lastNumber returns the number after the last mention of a flag.
 func lastNumber(t *testing.T, text, flag string) int {
 	t.Helper()
 	found := regexp.MustCompile(`.*` + flag + ` (\d+)`).FindStringSubmatch(text)
@@ -38,7 +38,7 @@ func mustPlan(t *testing.T, p planner, duration time.Duration) *workload {
 	return w
 }
 
-func TestShrunkLoadNamesADurationThatFillsTheCaches(t *testing.T) {
+func TestShrunkLoadSuggestsADurationThatFillsTheCaches(t *testing.T) {
 	p := planner{Load{Workload: "agents"}, two70B, 30 * time.Second}
 	advised := advisedDuration(t, strings.Join(mustPlan(t, p, 0).warnings, ""))
 	full := size{34, 16_000, 150}
@@ -56,7 +56,7 @@ func TestLoadShrunkByTheContextAdvisesNoDuration(t *testing.T) {
 	}
 }
 
-func TestTooManySessionsOfATraceNameALoadThatFits(t *testing.T) {
+func TestTooManySessionsOfATraceGetASuggestionThatFits(t *testing.T) {
 	p := planner{Load: Load{Trace: openTrace(t, "../trace/testdata/agents_5.jsonl.gz"), Sessions: 100}, fleet: two70B}
 	_, _, err := p.plan(t.Context(), 0)
 	if err == nil {
@@ -103,7 +103,7 @@ func TestTooManyAgentsFit30MinutesOnFull70BCaches(t *testing.T) {
 	mustPlan(t, planner{Load{Workload: tooManyAgents}, two70B, 10 * time.Second}, 30*time.Minute)
 }
 
-func TestTraceThatOutrunsTheEnginesNamesSessions(t *testing.T) {
+func TestTraceThatOverloadsTheEnginesSuggestsASessionCount(t *testing.T) {
 	p := planner{Load: Load{Trace: openTrace(t, "../trace/testdata/mooncake_500.jsonl.gz")}, fleet: two70B}
 	_, _, err := p.plan(t.Context(), 5*time.Minute)
 	if err == nil {

@@ -30,7 +30,7 @@ type chat struct {
 	Tier      string `json:"service_tier"`
 
 	header   http.Header
-	slowdown float64 // the share by which its engine takes longer
+	slowdown float64 // the fraction by which its engine takes longer
 }
 
 // handler answers chats without sockets.
@@ -163,7 +163,7 @@ func inWorld(t *testing.T, test func(*testing.T, *world)) {
 	})
 }
 
-// setSide has h take a side's requests from the first round on.
+// setSide makes h serve a side's requests from the first round on.
 func (w *world) setSide(side int, h handler) {
 	w.Sides[side] = handler(func(ctx context.Context, c chat) (*http.Response, error) {
 		if w.playing.Load() == nil {
