@@ -7,11 +7,10 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// batch is the requests that one engine has been sent and has not ended, as the oracle sees them.
-// Its times are in seconds.
+// batch is the requests in flight at one engine, as the oracle sees them. Its times are in seconds.
 type batch struct {
 	Internals
-	tier      TieredEngine // nil for an engine that can have none
+	tier      TieredEngine // nil for an engine that can't have a CPU tier
 	sequences []*sequence
 }
 
@@ -19,7 +18,8 @@ type batch struct {
 type Internals struct {
 	// Profile has the engine's true costs and limits.
 	Profile engine.Profile
-	// Steps returns how many steps the engine has counted. It may lag behind, and must not go back.
+	// Steps returns how many steps the engine has counted. It may lag behind, and must never
+	// decrease.
 	Steps func() uint64
 }
 
@@ -28,7 +28,7 @@ type sequence struct {
 	prompt, output int     // tokens
 	prefill        float64 // seconds
 	decoding       bool
-	firstStep      uint64 // the engine's count at the first token
+	firstStep      uint64 // the engine's step count at the first token
 }
 
 // newBatches returns an empty batch for each engine.
@@ -44,7 +44,7 @@ func newBatches(cfg *Config) []batch {
 	return batches
 }
 
-// add enters a request that has so many tokens to compute.
+// add adds a request that has novel tokens to compute.
 func (b *batch) add(r *Request, novel int) *sequence {
 	s := &sequence{prompt: r.PromptTokens, output: r.OutputTokens, prefill: b.prefillTime(r.PromptTokens, novel)}
 	b.sequences = append(b.sequences, s)
@@ -75,7 +75,8 @@ func (b *batch) prefillTime(prompt, novel int) float64 {
 	return float64(novel)*b.Profile.PerPromptToken.Seconds() + pairs*float64(b.Profile.PairPicos)/1e12
 }
 
-// loadTime is the time that loading so many tokens from the CPU tier adds to a new request and to the others.
+// loadTime returns the total delay that loading the given tokens from the CPU tier causes to a new
+// request and to the others.
 func (b *batch) loadTime(tokens int) float64 {
 	if tokens == 0 {
 		return 0
@@ -84,7 +85,7 @@ func (b *batch) loadTime(tokens int) float64 {
 	return b.tier.LoadTime(tokens).Seconds() + stall*float64(1+len(b.sequences))
 }
 
-// prefillsAhead is the time for the prompts of the requests without a first token.
+// prefillsAhead returns the prefill time of the requests that have no first token yet.
 func (b *batch) prefillsAhead() float64 {
 	sum := 0.0
 	for _, s := range b.sequences {
@@ -95,12 +96,13 @@ func (b *batch) prefillsAhead() float64 {
 	return sum
 }
 
-// stepShare is what one request with so many tokens of context adds to a step.
+// stepShare returns the time that one request with the given context length adds to a step.
 func (b *batch) stepShare(context int) float64 {
 	return b.Profile.PerSeq.Seconds() + float64(context)*b.Profile.PerKVToken.Seconds()
 }
 
-// decodeTime is the time that decoding a request adds to its own answer and to the others'.
+// decodeTime returns the total time that decoding a request adds to its own response and to the
+// others.
 func (b *batch) decodeTime(r *Request) float64 {
 	step := b.Steps()
 	experts := b.Profile.ExpertsCost(len(b.sequences) + 1)
@@ -134,7 +136,8 @@ func (b *batch) waitForRoom(promptTokens int) float64 {
 	return stepTime * float64(b.stepsToFree(excessTokens, excessRequests))
 }
 
-// stepsToFree is the number of steps after which so many tokens and requests have left the batch.
+// stepsToFree returns the number of steps after which the given numbers of tokens and requests have
+// left the batch.
 func (b *batch) stepsToFree(tokens, requests int) int {
 	if tokens <= 0 && requests <= 0 {
 		return 0

@@ -5,37 +5,37 @@ import (
 	"time"
 )
 
-// belief is what a router takes to be in the engines' caches.
+// belief is a router's approximate prefix index: what it assumes to be in the engines' caches.
 type belief struct {
 	*index
 	retention
 	lists   []list
 	pairs   int
 	trimmed time.Duration
-	unseen  []routed // within the lag, oldest first
+	unseen  []routed // routed requests that are not visible yet because of the lag, oldest first
 }
 
-// retention is how long a router believes what it has learned. All of the
-// routers here learn when they route, before the engine has computed anything.
+// retention describes how long a router keeps the entries of its index. All of the routers here add
+// entries when they route, before the engine has computed anything.
 type retention struct {
-	// units bounds what is believed of one backend, or of all together where
-	// common is set; 0 for no bound.
+	// units limits the entries per backend, or of all backends together if common is set. 0 means
+	// no limit.
 	units  int
 	common bool
 	ttl    time.Duration // since the last request that had the unit; 0 for ever
-	// tailFirst drops the end of a chain before its beginning, as a tree that
-	// loses leaves does. Without it a list of hashes loses the beginning first.
+	// tailFirst evicts the end of a chain before its beginning, as a tree that drops leaves does.
+	// Without it, a list of hashes evicts the beginning first.
 	tailFirst bool
 	// every is how often the bound is enforced; 0 means immediately.
 	every time.Duration
-	// forgets is whether a backend that is gone is forgotten.
+	// forgets means that the entries of a removed backend are deleted.
 	forgets bool
-	// lag is for how long later requests don't see where one has gone.
+	// lag is the delay until later requests can see where a request was routed.
 	lag time.Duration
 }
 
-// pairBound is the most (unit, backend) pairs of one belief that has no bound in
-// its router's rules: some 300 MB.
+// pairBound limits the (unit, backend) pairs of an index whose router sets no limit. That is about
+// 300 MB.
 const pairBound = 4 << 20
 
 // routed is where a prompt has gone, and when.
@@ -45,7 +45,7 @@ type routed struct {
 	at      time.Duration
 }
 
-// list is the order of a backend's entries, oldest touch first.
+// list is the LRU list of a backend's entries, oldest first.
 type list struct {
 	oldest, newest int32
 	size           int
@@ -59,7 +59,8 @@ func newBelief(backends int, keep retention) *belief {
 	return b
 }
 
-// note learns where a prompt has gone, at once or after the lag. Path must be the path of names.
+// note records where a prompt was routed, at once or after the lag. The last lookup must have been
+// for names.
 func (b *belief) note(names []uint64, backend int, now time.Duration) {
 	if b.lag > 0 {
 		b.unseen = append(b.unseen, routed{slices.Clone(names), backend, now})
@@ -68,7 +69,7 @@ func (b *belief) note(names []uint64, backend int, now time.Duration) {
 	}
 }
 
-// learn makes the backend a holder of all names. Path must be the path of names.
+// learn records that the backend holds all names. The last lookup must have been for names.
 func (b *belief) learn(names []uint64, backend int, now time.Duration) {
 	b.extend(names)
 	for k := range b.path {
@@ -131,7 +132,8 @@ func (b *belief) drop(e int32) {
 	b.pairs--
 }
 
-// age learns what has outlasted the lag, drops expired entries, and enforces the periodic bounds when they are due.
+// age applies the records whose lag has passed, drops expired entries, and enforces the periodic
+// limits when they are due.
 func (b *belief) age(now time.Duration) {
 	for ; len(b.unseen) > 0 && now-b.unseen[0].at >= b.lag; b.unseen = b.unseen[1:] {
 		r := b.unseen[0]
@@ -153,8 +155,8 @@ func (b *belief) age(now time.Duration) {
 	}
 }
 
-// trim keeps the bounds by dropping what was touched least recently: a common
-// bound counts units, the bound of a backend its own.
+// trim enforces the size limits by dropping the least recently used entries. A common limit counts
+// distinct units, and a per-backend limit counts that backend's entries.
 func (b *belief) trim(backend int) {
 	l := b.list(backend)
 	for b.units > 0 && l.size > 0 && b.kept(l) > b.units {
@@ -183,7 +185,7 @@ func (b *belief) kept(l *list) int {
 	return l.size
 }
 
-// forget drops all that is believed of a backend. It must not be a common list's.
+// forget drops all entries of a backend. It must not be used with a common list.
 func (b *belief) forget(backend int) {
 	b.unseen = slices.DeleteFunc(b.unseen, func(r routed) bool { return r.backend == backend })
 	for l := b.list(backend); l.oldest != none; {

@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// A belief agrees with a plain one that keeps a slice of names for each backend.
+// A belief must agree with a naive implementation that keeps a slice of names for each backend.
 func TestBeliefAgreesWithAPlainOne(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		keep := retention{
@@ -136,7 +136,8 @@ func TestACommonBoundCountsUnits(t *testing.T) {
 	}
 }
 
-// Whatever requests come and go, units in use are the units of the requests there.
+// Whatever requests come and go, a backend's active units are exactly the units of its current
+// requests.
 func TestActiveUnitsAreCountedOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a := newActive(20)

@@ -4,8 +4,8 @@ import (
 	"time"
 )
 
-// books are the loads as the gateways know them: each its own at once, and those
-// of the others after the delay where they are shared, else never.
+// books track the loads as each gateway knows them. A gateway sees its own bookings at once. It
+// sees those of the others after the delay if loads are shared, and otherwise never.
 type books struct {
 	shared  bool
 	delay   time.Duration
@@ -17,7 +17,7 @@ type books struct {
 
 // load is what gateways have booked for one backend.
 type load struct {
-	requests int // routed and not yet answered whole
+	requests int // routed and not yet finished
 	prompt   int // their prompts, in tokens
 	prefill  int // tokens to compute of those whose first token hasn't come
 	blocks   int // units that they use, each counted once
@@ -75,11 +75,12 @@ func (b *books) view(gateway int, loads []load) {
 	}
 }
 
-// active counts which units the requests at each backend use. As every chain is counted whole, a backend's units are without gaps. The
-// embedded index has a node for each unit, and an entry for each backend that uses it.
+// active counts which units the requests at each backend use. Every chain is counted in full, so a
+// backend's units have no gaps. The embedded index has a node for each unit, and an entry for each
+// backend that uses it.
 type active struct {
 	*index
-	spare [][]int32 // lists that are given back
+	spare [][]int32 // lists for reuse
 }
 
 func newActive(backends int) *active { return &active{index: newIndex(backends)} }

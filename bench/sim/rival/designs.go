@@ -7,18 +7,20 @@ import (
 	"time"
 )
 
-// design is what a router is made of, besides its rule.
+// design describes a rival: its rule, and the state that the rule needs.
 type design struct {
 	name string
 	rule func(*Config) rule
-	// keeps makes its belief, nil for none, and counts says how a match is counted in it.
+	// keeps returns the retention of its prefix index, or is nil if it has none. counts says how it
+	// measures a match.
 	keeps  func(*Config) retention
 	counts counting
-	// tierDiscount is by what share a unit in a CPU tier counts less than one on the GPU, where KV events tell them apart.
+	// tierDiscount is the fraction by which a unit in a CPU tier counts less than one on the GPU,
+	// if KV events distinguish them.
 	tierDiscount float64
 	// tracks is how long the units of a request count as used.
 	tracks tracking
-	// streams is whether it sees the first token of an answer that the client wants in one piece.
+	// streams means that it sees the first token even of a non-streaming request.
 	streams bool
 	// queueTokens is the prefill that a backend may have booked and still count as free; 0 for no queue.
 	queueTokens int
@@ -37,22 +39,22 @@ const charsPerToken = 4
 // figuresEvery is how often llm-d scrapes its pods (GAIE's refresh-metrics-interval).
 const figuresEvery = 50 * time.Millisecond
 
-// counting is how a router counts a match, in units.
+// counting is how a router measures a prefix match, in units.
 type counting int
 
 const (
 	nothing counting = iota
-	leading          // believed units without a gap
-	counted          // all believed units up to the first nobody has
-	deepest          // the place of the last believed one of these
-	truth            // what the engine has, on its GPU or in its CPU tier
+	leading          // the leading units that the backend is believed to hold, without a gap
+	counted          // all its units up to the first that no backend holds
+	deepest          // the position after the last of those units
+	truth            // what the engine really has, on its GPU or in its CPU tier
 )
 
 type tracking int
 
 const (
-	never           tracking = iota
-	untilFirstToken          // the first token
+	never tracking = iota
+	untilFirstToken
 	untilOver
 )
 
@@ -133,9 +135,9 @@ var setups = []design{
 	{name: "llm-d-load", rule: fixed(scorers{0, 1, 1, 0}), scrape: figuresEvery},
 }
 
-// The prefix scorer of that month hashed blocks of 64 bytes, where llm-d's of
-// today takes 64 tokens, of the first 256 blocks only: of a prompt's 7,200 or
-// 9,000 tokens it saw those that a whole group has in common.
+// The prefix scorer of that month hashed blocks of 64 bytes (today's llm-d uses 64 tokens), and
+// only the first 256 blocks. In prompts of 7,200 or 9,000 tokens, it therefore saw only the prefix
+// that a whole group has in common.
 const (
 	gaieBlockBytes = 64
 	gaieReads      = 256 * gaieBlockBytes
@@ -145,9 +147,9 @@ func gaieLists(c *Config) retention {
 	return retention{units: max(1, llmdBlocks*gaieBlockBytes/charsPerToken/c.UnitTokens), forgets: true}
 }
 
-// ranked is the precise scorer of that month: matches are stretched between the
-// least and the most among the pods that have any of the prompt, 0 to 1, and are 1
-// where these are equal. So a little more is worth as much as all.
+// ranked is the precise scorer of that month. It normalizes matches to the range 0 to 1, between
+// the shortest and the longest among the pods that have any of the prompt, and scores 1 if those
+// are equal. So a slightly longer match is worth as much as a full one.
 type ranked struct{ scorers }
 
 func (r ranked) choose(q *selection) int {

@@ -1,15 +1,15 @@
-// Package rival is other routers' decision rules, written from their published
-// formulas, as opponents in the virtual-time simulator. It has no line of theirs,
-// and none of our own router's.
+// Package rival models other routers' routing rules, as competitors in the virtual-time simulator.
+// The models are written from the routers' published formulas, and contain no code from those
+// routers or from KVCA's own.
 //
-// A fleet is the gateways of one router. Of each gateway it keeps
+// A Fleet is the gateways of one router. For each gateway it keeps
 //
 //	belief   what it takes to be in the engines' caches (belief.go), learned as it routes, as all of these do
 //	active   which units the requests at each backend use (books.go)
 //	books    the loads that it has booked itself, and been told of (books.go)
 //
-// and the engines' figures as of the last scrape. From these it makes a selection (selection.go),
-// from which a rule chooses a backend.
+// and the engines' metrics ("figures") as of the last scrape. From these it builds a selection
+// (selection.go), from which a rule chooses a backend. The rules are:
 //
 //	name               rule                                                                         constants
 //	smg                who has the most, if that is more than a share of the prompt and its load    .3, 64, 1.5; tree of 67,108,864 characters
@@ -37,13 +37,15 @@
 //	thunderagent       pauses the smallest agents between turns, resumes them in order of size      .95 down to .80, resumes to .85; each 5 s
 //	oracle             least time added to all answers, by true profiles, caches and lengths        a prefill counts 4 times
 //
-// The sources are named at each rule. SMG's library default is no good deployment:
-// 10,000 characters are 2,500 tokens of a worker's cache. The oracle is no product: it shows what a
-// router could gain by knowing more.
+// Each rule's comment cites its source. SMG's library default is not a good deployment: 10,000
+// characters are only 2,500 tokens of a worker's cache. The oracle is not a real product: it shows
+// what a router could gain with perfect knowledge.
 //
-// Rules with events see an engine's CPU tier. Dynamo's cost in blocks counts three quarters of a unit there, and the others a whole one.
+// Rules that use KV events see an engine's CPU tier (offloaded KV cache). Dynamo's cost function
+// counts a unit there as three quarters of a hit, and the other rules count it as a full hit.
 //
-// A unit is 128 tokens of a prompt, and its name is an id that equal prefixes share. A pod or a worker is a backend. Smaller
-// blocks than the simulator's unit are taken as units, at equal tokens kept. A router whose list has no order in the source (a
-// hash map) breaks ties at random.
+// A unit is 128 tokens of a prompt, and its "name" is an ID that is equal for equal prefixes. A pod
+// or a worker is a backend, and a holder is a backend that has a prefix cached. If a router's
+// blocks are smaller than a unit, the model uses units and keeps the same number of tokens. A
+// router that iterates over a hash map in its source breaks ties at random.
 package rival

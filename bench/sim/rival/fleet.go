@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Fleet is the gateways of one router, in virtual time. Its methods and the methods of
-// its tickets belong to one goroutine, and time must not go back.
+// Fleet is the gateways of one router, in virtual time. Its methods and the methods of its tickets
+// must be called from one goroutine, and time must never decrease.
 type Fleet struct {
 	cfg       Config
 	design    design // what this rival keeps track of, and how it counts a match
@@ -17,7 +17,7 @@ type Fleet struct {
 	gateways  []gateway
 	books     *books
 	selection selection     // the rule's input, filled anew for each request
-	scraped   time.Duration // when figures were read last
+	scraped   time.Duration // the time of the last scrape
 	ticked    bool
 }
 
@@ -25,7 +25,7 @@ type Fleet struct {
 type Request struct {
 	ID      uint64
 	Session uint64
-	// Names are the names of the prompt's complete units, chained.
+	// Names are the chained IDs of the prompt's complete units.
 	Names        []uint64
 	PromptTokens int
 	OutputTokens int
@@ -38,35 +38,36 @@ func (r *Request) beginning(units int) *Request {
 	return &short
 }
 
-// Engine is what may be seen of an engine. The figures are read by Tick, at the
-// rival's interval; Cached is asked at each decision by those that follow the
-// engines' events, and by the oracle.
+// Engine is a router's view of an engine. Tick reads its metrics at the rival's scrape interval.
+// Cached is called at each decision by the rivals that use KV events, and by the oracle.
 type Engine interface {
-	// Queued is how many requests found no room in its last step, as engines export it.
+	// Queued returns the number of requests that its last step could not admit, as engines export
+	// it.
 	Queued() int
 	KVUsage() float64
-	// Cached returns how many of the units at the beginning it holds.
+	// Cached returns how many leading units it holds.
 	Cached(names []uint64) int
 }
 
-// TieredEngine is an Engine that may have a CPU tier. Its Cached is of the GPU alone.
+// TieredEngine is an Engine that may have a CPU tier. Its Cached covers only the GPU.
 type TieredEngine interface {
 	Engine
-	// CachedInTier returns how many of the units at the beginning its tier holds. It is asked for those that follow the GPU's.
+	// CachedInTier returns how many leading units its tier holds. It is called with the units that
+	// follow the GPU's hit.
 	CachedInTier(names []uint64) int
-	// LoadTime is how long a request waits for so many tokens from the tier.
+	// LoadTime returns how long a request waits to load the given number of tokens from the tier.
 	LoadTime(tokens int) time.Duration
 }
 
-// Sharing is what the gateways of a fleet tell each other.
+// Sharing is the state that the gateways of a fleet share.
 type Sharing int
 
 const (
 	// Nothing leaves each gateway with what it has routed itself.
 	Nothing Sharing = iota
-	// Map makes them believe the same, at once; loads remain each one's own.
+	// Map shares the prefix index, without delay. Loads are not shared.
 	Map
-	// MapAndLoads tells the loads too, after Config.Delay.
+	// MapAndLoads also shares the loads, after Config.Delay.
 	MapAndLoads
 )
 
@@ -74,8 +75,8 @@ const (
 type Config struct {
 	// Engines are the backends, by number.
 	Engines []Engine
-	// Internals are for the oracle, one for each engine. If they are nil, it takes all engines for
-	// the 70B profile, and all answers for just begun.
+	// Internals are for the oracle, one for each engine. If they are nil, the oracle assumes that
+	// all engines have the 70B profile, and that all responses have just begun.
 	Internals []Internals
 	// PrefillRate is the prompt tokens that an engine computes in a second, 0 if unknown.
 	PrefillRate float64
@@ -83,16 +84,17 @@ type Config struct {
 	CacheTokens int
 	// SharedTier says that all engines have the same tier, a KV store. Its content favours no engine, so only the oracle looks at it.
 	SharedTier bool
-	// AffinityTokens is by how many tokens to compute llm-d lets the pod that has a prompt fall behind the others, 0 for its guide's value.
+	// AffinityTokens is how many more uncached tokens in flight llm-d allows on the pod that has a
+	// prompt than on the others. 0 means the value from its guide.
 	AffinityTokens int
 	// Gateways is how many gateways route; 0 is 1.
 	Gateways int
 	Sharing  Sharing
-	// Delay is how late a gateway hears of the others' loads.
+	// Delay is the time until a gateway sees the others' loads.
 	Delay time.Duration
 	// UnitTokens is how many tokens one name stands for.
 	UnitTokens int
-	// Rand decides among equals: two fleets with equal sequences decide alike.
+	// Rand breaks ties. Two fleets with the same random sequence decide alike.
 	Rand func() uint64
 }
 
@@ -120,9 +122,9 @@ func (c *Config) check() error {
 	return errors.Join(faults...)
 }
 
-// gateway is what one gateway knows by itself, or all of them where shared.
+// gateway is one gateway's state. Its shared parts are the same objects for all gateways.
 type gateway struct {
-	belief *belief // nil where the rule wants none
+	belief *belief // nil if the rule needs none
 	// active counts the units that the open requests at each backend use. It is nil if the rule does not need that.
 	active *active
 	// A "cold" request is one whose prompt matches no backend. colds counts those, and cold has the number of each backend's latest
@@ -192,7 +194,7 @@ func (f *Fleet) listLive() {
 	}
 }
 
-// Tick reads the engines' figures where they are due, and delivers what is shared.
+// Tick scrapes the engines if that is due, and delivers shared loads.
 func (f *Fleet) Tick(now time.Duration) {
 	f.books.deliver(now)
 	if f.design.scrape == 0 || f.ticked && now-f.scraped < f.design.scrape {
@@ -303,8 +305,8 @@ func (f *Fleet) Restore(backend int) {
 	f.scrape(backend)
 }
 
-// dynamoQueueTokens is Dynamo's --router-queue-threshold 1: one step's budget of an engine, which is
-// 8,192 tokens in all profiles.
+// dynamoQueueTokens is Dynamo's --router-queue-threshold 1: the token budget of one engine step,
+// which is 8,192 tokens in all profiles.
 const dynamoQueueTokens = 8192
 
 // waiter is a request in a gateway's queue.
@@ -359,7 +361,7 @@ func (f *Fleet) allBusy(gateway int, now time.Duration) bool {
 	return len(q.live) > 0 && !slices.ContainsFunc(q.live, hasRoom)
 }
 
-// Ticket is one routed request. Each step is taken at most once.
+// Ticket is one routed request. Repeated calls of its methods have no effect.
 type Ticket struct {
 	// Backend is where the request goes, -1 for nowhere.
 	Backend int
@@ -412,7 +414,7 @@ func (t *Ticket) Begin(now time.Duration) {
 	t.settle(back, now)
 }
 
-// BeginUnseen records the first token of an answer that is not streamed. The oracle learns of it, and so
+// BeginUnseen records the first token of a non-streaming request. The oracle learns of it, and so
 // does Dynamo, whose workers always stream to the frontend.
 func (t *Ticket) BeginUnseen(now time.Duration) {
 	if t.fleet.design.streams {
@@ -420,7 +422,7 @@ func (t *Ticket) BeginUnseen(now time.Duration) {
 	}
 }
 
-// End records that the request is over, answered whole or failed.
+// End records that the request has completed or failed.
 func (t *Ticket) End(now time.Duration) {
 	if t.over {
 		return
@@ -433,8 +435,8 @@ func (t *Ticket) End(now time.Duration) {
 	t.settle(back, now)
 }
 
-// untrack stops counting the request's units and returns the change of the
-// backend's number: units that others use too remain.
+// untrack stops counting the request's units, and returns the change in the backend's number of
+// active units. Units that other requests also use remain.
 func (t *Ticket) untrack() int {
 	if !t.tracked {
 		return 0

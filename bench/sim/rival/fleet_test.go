@@ -50,8 +50,8 @@ func TestGatewaysKnowWhatTheyShare(t *testing.T) {
 	}
 }
 
-// Every rival gives back all that it books, and two runs of one seed are alike.
-func TestEachRivalIsDeterministicAndKeepsItsBooks(t *testing.T) {
+// Every rival releases all load that it books, and two runs with the same seed are identical.
+func TestEachRivalIsDeterministicAndReleasesAllLoad(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for _, name := range Names() {
 		for sharing := Nothing; sharing <= MapAndLoads; sharing++ {
@@ -126,7 +126,7 @@ func TestNoBackendIsLeft(t *testing.T) {
 	}
 }
 
-func TestNewNamesAllFaults(t *testing.T) {
+func TestNewReportsAllConfigErrors(t *testing.T) {
 	if _, err := New("least-loaded", Config{}); err == nil {
 		t.Error("an unknown name was taken")
 	}
@@ -138,7 +138,7 @@ func TestNewNamesAllFaults(t *testing.T) {
 	}
 }
 
-// A workload like a trace: conversations that grow, with a system prompt.
+// benchmark routes a trace-like workload: growing conversations with a system prompt.
 func benchmark(b *testing.B, name string, backends, requests, turns, units int) {
 	for b.Loop() {
 		r := rand.New(rand.NewPCG(1, 1))
@@ -196,7 +196,7 @@ func TestDynamoQueueSendsTheShortestPrefillWhenABackendIsFree(t *testing.T) {
 		}
 	}
 	r.hold(prompt(5, 190), 0)
-	admit(prompt(1, 64)) // just the threshold
+	admit(prompt(1, 64)) // exactly the threshold
 	admit(prompt(2, 65))
 	admit(prompt(3, 100))
 	admit(prompt(4, 100))

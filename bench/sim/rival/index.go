@@ -12,20 +12,20 @@ import (
 // unit, so a walk's cost depends on the length of the known prefix, not on the number of backends.
 type index struct {
 	backends int
-	words    int // of a set of backends
+	words    int // uint64 words per set of backends
 	byName   engine.HashTable
 	nodes    []node
-	sets     []uint64 // one set of backends a node
+	sets     []uint64 // one bit set of backends per node
 	entries  []entry
-	tables   [][]int32 // entries by backend, for nodes of many holders
+	tables   [][]int32 // entries by backend, for nodes with many holders
 
 	freeNodes, freeEntries, freeTables []int32
-	// path holds the nodes of the names asked for last, up to the first unknown one.
+	// path holds the nodes of the last lookup's names, up to the first unknown one.
 	path  []int32
 	alive []uint64
 }
 
-// none is the place of a node or an entry that isn't there.
+// none is the index of a missing node or entry.
 const none = -1
 
 // node is a unit that at least one backend holds.
@@ -66,8 +66,8 @@ func (x *index) look(names []uint64) {
 	}
 }
 
-// extend makes nodes for the names that path does not reach. Path must be that
-// of names, and nothing may have been removed since.
+// extend creates nodes for the names beyond path. The last lookup must have been for names, and
+// nothing may have been removed since.
 func (x *index) extend(names []uint64) {
 	for _, name := range names[min(len(names), len(x.path)):] {
 		i, ok := x.byName.Get(name)
@@ -94,8 +94,7 @@ func (x *index) newNode(name uint64) int32 {
 	return i
 }
 
-// doubled makes room for twice as much in a slice that is full: append alone
-// would copy it four times as often.
+// doubled doubles the capacity of a full slice. append alone would copy it four times as often.
 func doubled[T any](s []T) []T {
 	if len(s) < cap(s) {
 		return s
@@ -127,7 +126,7 @@ func (x *index) find(i int32, backend int) int32 {
 	return none
 }
 
-// link makes the backend's entry at a node where it has none.
+// link creates the backend's entry at a node, which must not have one yet.
 func (x *index) link(i int32, backend int) int32 {
 	e := int32(len(x.entries))
 	if k := len(x.freeEntries); k > 0 {
@@ -150,7 +149,7 @@ func (x *index) link(i int32, backend int) int32 {
 	return e
 }
 
-// widen gives a node a table in place of its chain.
+// widen replaces a node's linked list of entries with a table.
 func (x *index) widen(n *node) {
 	if k := len(x.freeTables); k > 0 {
 		n.table, x.freeTables = x.freeTables[k-1], x.freeTables[:k-1]
@@ -164,7 +163,7 @@ func (x *index) widen(n *node) {
 	n.first = none
 }
 
-// unlink removes an entry, and its node with the last one.
+// unlink removes an entry, and also its node if that was the last entry.
 func (x *index) unlink(e int32) {
 	gone := &x.entries[e]
 	i, n := gone.node, &x.nodes[gone.node]
@@ -187,7 +186,7 @@ func (x *index) unlink(e int32) {
 	x.freeNodes = append(x.freeNodes, i)
 }
 
-// leading writes how many units at the beginning each backend has, without a gap.
+// leading sets match to the number of leading units that each backend has without a gap.
 func (x *index) leading(names []uint64, match []int) {
 	clear(match)
 	x.look(names)
@@ -211,8 +210,8 @@ func (x *index) leading(names []uint64, match []int) {
 	}
 }
 
-// counted writes how many units each backend has up to the first that no backend has, whether or
-// not it has those before.
+// counted sets match to the number of units that each backend has, gaps or not, up to the first
+// unit that no backend has.
 func (x *index) counted(names []uint64, match []int) {
 	clear(match)
 	x.look(names)
@@ -223,8 +222,8 @@ func (x *index) counted(names []uint64, match []int) {
 	}
 }
 
-// deepest writes the place behind the last unit that each backend has, up to the first that no
-// backend has.
+// deepest sets match to the position after the last unit that each backend has, up to the first
+// unit that no backend has.
 func (x *index) deepest(names []uint64, match []int) {
 	clear(match)
 	x.look(names)

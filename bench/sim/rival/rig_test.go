@@ -62,12 +62,12 @@ func gateways(n int, s Sharing, delay time.Duration) func(*Config) {
 	return func(c *Config) { c.Gateways, c.Sharing, c.Delay = n, s, delay }
 }
 
-// prompt is a request of whole units, whose names begin with a family's.
+// prompt returns a request with the first units of a family's prompt.
 func prompt(family uint64, units int) *Request {
 	return fork(family, family, units, units)
 }
 
-// fork is a request that shares some units with its family's and goes on by itself.
+// fork returns a request that shares its first units with its family's prompt, and then diverges.
 func fork(family, own uint64, shared, units int) *Request {
 	r := &Request{ID: own, Session: own, PromptTokens: units * unit}
 	for i := range units {
@@ -82,14 +82,15 @@ func fork(family, own uint64, shared, units int) *Request {
 
 func (r *rig) route(q *Request) *Ticket { return r.Route(0, q, r.now) }
 
-// load gives a backend so many requests of prompts that nobody else has.
+// load books the given number of requests with unique prompts on a backend.
 func (r *rig) load(backend, requests int) {
 	for range requests {
 		r.books.book(0, backend, load{requests: 1, prompt: unit, prefill: unit, blocks: 1}, r.now)
 	}
 }
 
-// counts routes the same request many times without a trace and says where it went.
+// counts runs the rule on the same request many times without booking it, and returns how often
+// each backend was chosen.
 func (r *rig) counts(q *Request, times int) []int {
 	n := make([]int, len(r.engines))
 	for range times {
@@ -121,7 +122,7 @@ func (r *rig) among(q *Request, backends ...int) {
 	}
 }
 
-// teach makes a backend believed to hold a prompt, in the first gateway.
+// teach records in the first gateway's index that a backend holds a prompt.
 func (r *rig) teach(q *Request, backend int) {
 	b := r.gateways[0].belief
 	b.look(q.Names)

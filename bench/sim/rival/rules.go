@@ -38,7 +38,7 @@ func (a affinity) choose(q *selection) int {
 	return a.rule.choose(q)
 }
 
-// stays is whether only pods that have the prompt are looked at.
+// stays reports whether only the pods that have the prompt compete.
 func (a affinity) stays(q *selection) bool {
 	const nobody = math.MaxInt
 	sticky, other := nobody, nobody
@@ -75,21 +75,22 @@ type activeRequests struct{}
 
 func (activeRequests) choose(q *selection) int { return q.leastRequests() }
 
-// deviation is AIBrix's prefix-cache: the fewest requests where load is uneven,
-// else the best match among pods whose requests are not more than the mean and a
-// standard deviation, and the fewest requests of equals; else the fewest requests.
+// deviation is AIBrix's prefix-cache rule. If load is uneven, it picks the pod with the fewest
+// requests. Otherwise it picks the best match among the pods whose requests are at most one
+// standard deviation above the mean, and breaks ties by the fewest requests. Without such a match,
+// it also picks the pod with the fewest requests.
 //
 // Source: vllm-project/aibrix, pkg/plugins/gateway/algorithms/prefix_cache.go
 // (uneven above 8; later versions also want most > 2 (mean + 1) and match among
 // the least busy) and pkg/utils/prefixcacheindexer/hash.go.
 type deviation struct {
-	uneven int // most - least, to be exceeded
+	uneven int // load is uneven if most - least requests exceeds this
 	sigmas float64
 }
 
-// AIBrix keeps 200,000 blocks for all pods together, 20 minutes from the last
-// use. The documented block is 128 characters; the default in the code (4) would leave
-// less than half of one engine's cache for all.
+// AIBrix keeps 200,000 blocks for all pods together, for 20 minutes from the last use. The
+// documented block is 128 characters; the default in the code (4) would leave less than half of one
+// engine's cache for all pods.
 const (
 	aibrixBlocks     = 200_000
 	aibrixBlockChars = 128
@@ -120,10 +121,10 @@ func (d deviation) choose(q *selection) int {
 	return best
 }
 
-// percent is the match in whole per cents of the prompt's units.
+// percent returns the match as a whole percentage of the prompt's units.
 func (q *selection) percent(b int) int { return q.match[b] * 100 / len(q.request.Names) }
 
-// requestBound is the mean number of requests and so many standard deviations.
+// requestBound returns the mean number of requests plus sigmas standard deviations.
 func (q *selection) requestBound(sigmas float64) float64 {
 	n, sum, squares := float64(len(q.live)), 0.0, 0.0
 	for _, b := range q.live {
@@ -141,10 +142,10 @@ func (q *selection) requestBound(sigmas float64) float64 {
 //	prefillScale x max(blocks to prefill of those at the worker + blocks of the prompt - overlap, 0)
 //	+ decode blocks + requestTokens in blocks x requests at the worker
 //
-// Blocks to prefill count from routing to the first token, less their overlap;
-// decode blocks are those that the worker's requests and this one use, each once,
-// from routing to the end. Output is not counted (router-track-output-blocks is
-// off by default), and the overlap's credit is 1.
+// Blocks to prefill, less their overlap, are counted from routing until the first token. Decode
+// blocks are the distinct blocks that the worker's requests and this one use, counted from routing
+// until the end. Output is not counted (router-track-output-blocks is off by default), and the
+// overlap's credit is 1.
 //
 // Source: ai-dynamo/dynamo, docs/components/router/router-concepts.md and
 // lib/kv-router/src/scheduling/selector.rs; the defaults are from release 1.6.1.
@@ -163,8 +164,7 @@ var (
 // dynamoTierDiscount follows from the credit of 0.75 that Dynamo gives a block in host memory.
 const dynamoTierDiscount = 0.25
 
-// dynamoTTL is how long the approximate indexer believes in a block
-// (router-ttl-secs).
+// dynamoTTL is how long the approximate indexer keeps a block (router-ttl-secs).
 const dynamoTTL = 120 * time.Second
 
 func dynamoTree(*Config) retention {
@@ -182,8 +182,9 @@ func (d blockCost) choose(q *selection) int {
 	})
 }
 
-// twoTier is Dynamo's two-tier cost function: the fewest requests where load is uneven or no
-// worker holds enough of the prompt, else the least loaded of those that hold the most.
+// twoTier is Dynamo's two-tier cost function. If load is uneven or no worker holds enough of the
+// prompt, it picks the worker with the fewest requests. Otherwise it picks the least loaded of the
+// workers that hold the most.
 //
 // Source: ai-dynamo/dynamo, pull request 14498.
 type twoTier thresholds
@@ -198,9 +199,9 @@ func (t twoTier) choose(q *selection) int {
 	return q.leastRequestsWith(longest)
 }
 
-// stickySessions is Dynamo's hard session affinity: the cost in blocks places a session's first
-// request, and all others follow while that worker is up. Here a binding never expires, all
-// gateways know it at once, and subagents share their parent's.
+// stickySessions is Dynamo's hard session affinity: blockCost places a session's first request, and
+// all others follow while that worker is up. Here a binding never expires, all gateways know it at
+// once, and subagents share their parent's.
 //
 // Source: ai-dynamo/dynamo, pull request 14521.
 type stickySessions map[uint64]int
@@ -214,8 +215,8 @@ func (s stickySessions) choose(q *selection) int {
 	return b
 }
 
-// sessionHash sends a session where the rendezvous hash of its name says,
-// whatever the load: the affinity that most load balancers offer.
+// sessionHash routes a session by the rendezvous hash of its ID, regardless of load. This is the
+// affinity that most load balancers offer.
 type sessionHash struct{}
 
 func (sessionHash) choose(q *selection) int {
@@ -228,18 +229,17 @@ func (sessionHash) choose(q *selection) int {
 	return best
 }
 
-// hashRing is KubeAI's consistent hashing with bounded loads: from the place of the
-// prompt's first 100 characters onwards, the first endpoint whose requests,
-// this one counted, are at most the factor times the mean; the first of all where
-// there is none.
+// hashRing is KubeAI's consistent hashing with bounded loads. It walks the ring from the hash of
+// the prompt's first 100 characters, and picks the first endpoint whose requests, including this
+// one, are at most factor times the mean. If there is none, it picks the first endpoint.
 //
-// Source: substratusai/kubeai, internal/loadbalancer/balance_chwbl.go, defaults
-// of api/k8s/v1/model_types.go. 100 characters are about 25 tokens, so equal
-// first units are equal keys. KubeAI takes the first user message's where there
-// is one, which a trace does not tell apart.
+// Source: substratusai/kubeai, internal/loadbalancer/balance_chwbl.go, defaults of
+// api/k8s/v1/model_types.go. 100 characters are about 25 tokens, so equal first units are equal
+// keys. KubeAI hashes the first user message if there is one, but a trace does not identify that
+// message.
 type hashRing struct {
 	factor float64
-	points []point // ascending by place
+	points []point // sorted by position
 }
 
 type point struct {
@@ -283,8 +283,8 @@ func (r *hashRing) first(key uint64, will func(backend int) bool) int {
 	return none
 }
 
-// promptKey stands for the beginning of the prompt. One shorter than a unit has no
-// name: it is taken to be like no other.
+// promptKey returns the hash of the prompt's beginning. A prompt shorter than one unit has no ID,
+// and is treated as unique.
 func promptKey(r *Request) uint64 {
 	if len(r.Names) == 0 {
 		return ring.Mix(r.ID)
@@ -308,16 +308,17 @@ func promptKey(r *Request) uint64 {
 // baseline, which adds no-hit-lru-scorer with 2.
 type scorers struct{ prefix, queue, kv, cold float64 }
 
-// The size of llm-d's list for a pod that reports none, and the least size of its blocks.
+// These are the size of llm-d's list for a pod that reports no cache size, and its minimum block
+// size.
 const (
 	llmdBlocks      = 31_250
 	llmdBlockTokens = 64
 )
 
-// llmdLists is llm-d 1.0.0's list of hashes for each pod, which drops the end of a prompt first. It has as
-// many hashes as the engine reports blocks. The engines are taken to have blocks of 64 tokens, which is the
-// best case: with vLLM's default of 16, llm-d believes in four times the cache. The model also matches
-// whole prompts, where llm-d's default stops after 131,072 tokens.
+// llmdLists is llm-d 1.0.0's list of hashes for each pod, which drops the end of a prompt first. It
+// has as many hashes as the engine reports blocks. The engines are taken to have blocks of 64
+// tokens, which is the best case: with vLLM's default of 16, llm-d assumes four times the real
+// cache. The model also matches whole prompts, where llm-d's default stops after 131,072 tokens.
 //
 // Source: llm-d/llm-d-router, pkg/epp/framework/plugins/requestcontrol/dataproducer/approximateprefix.
 func llmdLists(c *Config) retention {
@@ -325,24 +326,26 @@ func llmdLists(c *Config) retention {
 	return retention{units: max(1, tokens/c.UnitTokens), tailFirst: true, forgets: true}
 }
 
-// llmdLateLists is llmdLists for requests that don't see each other within 10 ms: llm-d picks for several at once, and writes its
-// lists in the background. The real picker sent 128 requests behind one system prompt to one pod if they came 5 ms apart, and to
-// all four if they came 2 ms apart. It also spreads the rollouts of make versus RUN=vllm, whose recordings have gaps of over 5 ms.
-// That saves its scorers from herding. The affinity rules would only lose by it, and get their best case.
+// llmdLateLists is llmdLists for requests that don't see each other within 10 ms: llm-d picks for
+// several at once, and writes its lists in the background. The real picker sent 128 requests with
+// the same system prompt to one pod if they came 5 ms apart, and to all four if they came 2 ms
+// apart. It also spreads the rollouts of make versus RUN=vllm, whose recordings have gaps of over 5
+// ms. That saves its scorers from herding. The affinity rules would only lose by it, and get their
+// best case.
 func llmdLateLists(c *Config) retention {
 	keep := llmdLists(c)
 	keep.lag = 10 * time.Millisecond
 	return keep
 }
 
-// A pod is saturated from this many waiting requests on, or from this share of its KV cache in use.
+// A pod is saturated at this many waiting requests, or at this KV cache usage.
 const (
 	saturatedQueue = 5
 	saturatedUsage = 0.8
 )
 
-// unsaturated applies a rule to the pods that are not saturated, or to all if all are. llm-d 1.0.0 adds
-// this filter to every profile, behind the profile's own filters.
+// unsaturated applies a rule to the pods that are not saturated, or to all if all are. llm-d 1.0.0
+// adds this filter to every profile, after the profile's own filters.
 //
 // Source: llm-d/llm-d-router, pkg/epp/config/loader/defaults.go and
 // pkg/epp/framework/plugins/flowcontrol/saturationdetector/utilization.
@@ -363,8 +366,8 @@ func (s scorers) choose(q *selection) int {
 	return q.highest(s, cold, func(b int) float64 { return float64(q.match[b]) / float64(units) })
 }
 
-// highest is the backend of the highest sum; prefix gives its prefix score, cold
-// is nil where that score is the same for all.
+// highest returns the backend with the highest weighted sum. prefix returns a backend's prefix
+// score. cold is nil if that score is the same for all.
 func (q *selection) highest(s scorers, cold []float64, prefix func(backend int) float64) int {
 	shortest, longest := q.queues()
 	return q.cheapest(func(b int) float64 {
@@ -398,9 +401,9 @@ func (q *selection) coldScores() []float64 {
 	return scores
 }
 
-// oracle knows what no router can: the engines' profiles and caches as they are, every request on
-// its way or at work, and the length of every answer, at once and whatever the number of gateways.
-// It chooses the backend where the request adds the least time to its own answer and to the others':
+// oracle knows what no router can: the engines' true profiles and caches, every request in flight,
+// and the length of every response, without delay and with any number of gateways. It chooses the
+// backend where the request adds the least total time to its own response and to the others:
 //
 //	the wait for prefills ahead of it, and for room in the batch
 //	+ its own prefill x (reuse + the requests that this stalls)
@@ -408,10 +411,10 @@ func (q *selection) coldScores() []float64 {
 //	+ its own steps of decoding
 //	+ what it and each other request add to the steps that they share
 //
-// It does not know the requests to come, so a router may beat it by a little.
+// It does not know future requests, so a router may beat it by a little.
 type oracle struct {
-	// reuse is how many times a prefill counts on an idle engine. It stands for the requests to come:
-	// a second copy of a prompt evicts what they would hit, and they wait behind its prefill.
+	// reuse is the weight of a prefill on an idle engine. It accounts for future requests: a second
+	// copy of a prompt evicts what they would hit, and they wait for its prefill.
 	reuse float64
 }
 
@@ -430,22 +433,21 @@ func (q *selection) novel(b int) int {
 	return max(0, q.request.PromptTokens-max(q.match[b], q.busy[b])*q.unit)
 }
 
-// leastTokens balances the tokens of all prompts that are not yet answered whole,
-// cached or not.
+// leastTokens balances the prompt tokens of all unfinished requests, cached or not.
 type leastTokens struct{}
 
 func (leastTokens) choose(q *selection) int {
 	return q.cheapest(func(b int) float64 { return float64(q.loads[b].prompt) })
 }
 
-// thresholds say when a rule gives up a prompt's cache.
+// thresholds say when a rule ignores a prefix match in favour of load balancing.
 type thresholds struct {
 	match    float64 // the share of the prompt that a match must exceed
-	absolute int     // loads are uneven if they differ by more than so many requests ...
+	absolute int     // loads are uneven if they differ by more than this many requests ...
 	relative float64 // ... and by more than this factor
 }
 
-// isShort reports whether so many matched units are too few to follow.
+// isShort reports whether a match of the given length is too short to follow.
 func (t thresholds) isShort(q *selection, matched int) bool {
 	return float64(matched*q.unit) <= t.match*float64(q.request.PromptTokens)
 }
@@ -457,14 +459,15 @@ func (t thresholds) isShort(q *selection, matched int) bool {
 // Source: smg-project/smg 1.9.0, model_gateway/src/policies/cache_aware.rs; the defaults, the cap on the absolute
 // threshold and the overload protection are from the --help of 1.13.0.
 //
-// This version is more favourable than the original: it sees all holders of a prefix (there eight), each worker has the
-// whole bound of the tree, and a worker that is gone is forgotten.
+// This version is more favourable than the original: it sees all holders of a prefix (the original
+// sees eight), each worker has the tree's whole size limit, and a worker that is gone is forgotten.
 type cacheAware thresholds
 
-// smgLeastMargin is the least that the cap on the absolute threshold can be, in requests.
+// smgLeastMargin is the minimum of the cap on the absolute threshold, in requests.
 const smgLeastMargin = 4
 
-// A backend is overloaded from so many waiting requests or this KV usage on, until its figures are read again.
+// A backend is overloaded at this many waiting requests or this KV usage, until its metrics are
+// scraped again.
 const (
 	smgOverloadedQueue = 8
 	smgOverloadedUsage = 0.8
@@ -492,8 +495,8 @@ func (c cacheAware) choose(q *selection) int {
 	return holder
 }
 
-// SMG's tree is bounded by characters of one worker, 4 of them a token, checked
-// every so often.
+// SMG's tree is limited to a number of characters per worker, and trimmed periodically. A token is
+// 4 characters.
 const (
 	smgCLIChars     = 67_108_864
 	smgLibraryChars = 10_000

@@ -55,7 +55,7 @@ func TestSMGTakesTheLeastLoadedHolderOfTheLongestPrefix(t *testing.T) {
 	r.only(prompt(1, 4), 1)
 }
 
-func TestSMGLeavesOutOverloadedWorkersUntilItsNextLook(t *testing.T) {
+func TestSMGAvoidsOverloadedWorkersUntilItsNextScrape(t *testing.T) {
 	r := newRig(t, "smg", 3)
 	r.teach(prompt(1, 10), 0)
 	r.load(0, 2)
@@ -77,7 +77,7 @@ func TestSMGLeavesOutOverloadedWorkersUntilItsNextLook(t *testing.T) {
 	after(10*time.Second, 2) // all are overloaded, and it has the fewest requests
 }
 
-func TestSMGTreeIsTrimmedNowAndThen(t *testing.T) {
+func TestSMGTreeIsTrimmedPeriodically(t *testing.T) {
 	r := newRig(t, "smg-library", 1) // 10,000 characters: 19 units
 	r.route(prompt(1, 30))
 	if n := r.gateways[0].belief.byName.Len(); n != 30 {
@@ -119,7 +119,8 @@ func TestLLMDWeighsPrefixQueueAndUsage(t *testing.T) {
 	set([]int{0, 0, 0}, []float64{0, 0, 0})
 	r.only(prompt(1, 10), 0)
 	r.among(prompt(2, 10), 0, 1, 2)
-	// A queue of one costs as much as the longest: 3 x match against 2.
+	// The longest queue costs the full weight of 2, even if it has only one request. The prefix
+	// scores 3 x match against that.
 	set([]int{1, 0, 0}, []float64{0, 0, 0})
 	r.only(fork(1, 2, 7, 10), 0)
 	r.among(fork(1, 2, 6, 10), 1, 2)
@@ -141,7 +142,7 @@ func TestFiguresAreAsOldAsTheScrape(t *testing.T) {
 	r.only(prompt(1, 1), 1)
 }
 
-func TestColdRequestsGoWhereTheLastOneIsLongestAgo(t *testing.T) {
+func TestColdRequestsRotateInLRUOrder(t *testing.T) {
 	r := newRig(t, "llm-d-no-hit-lru", 3)
 	for i, want := range []int{0, 1, 2, 0, 1} {
 		if got := r.route(prompt(uint64(i+1), 4)).Backend; got != want {
@@ -164,11 +165,11 @@ func TestAffinityHoldsUntilThePenalty(t *testing.T) {
 	r.only(fork(1, 3, 8, 10), 0) // 8 of 10 are enough
 	r.only(fork(1, 3, 7, 10), 1) // 7 are not: 3 to compute against 10
 	r.books.book(0, 0, load{prefill: 1}, 0)
-	r.only(prompt(1, 10), 1) // what it has counts still
+	r.only(prompt(1, 10), 1) // its partial match still counts
 	r.books.book(0, 1, load{prefill: 10*unit + 1}, 0)
 	r.only(prompt(1, 10), 2)
 	r.books.book(0, 2, load{prefill: 1}, 0)
-	r.only(prompt(1, 10), 0) // the best other has more ahead now
+	r.only(prompt(1, 10), 0) // the best other pod now has more tokens in flight
 	r.only(prompt(2, 10), 2)
 	if r.route(prompt(2, 10)); r.selection.match[2] != 0 {
 		t.Error("the prompt was known before")
@@ -228,7 +229,7 @@ func TestLLMDGuidesChooseAmongHoldersByTheirOwnLoad(t *testing.T) {
 	}
 }
 
-func TestPublishedEstimateCountsBehindAGap(t *testing.T) {
+func TestPublishedEstimateCountsUnitsAfterAGap(t *testing.T) {
 	r := newRig(t, "llm-d-73-estimated", 2)
 	r.gateways[0].belief.units = 4
 	r.teach(prompt(1, 6), 0) // has lost its first two units
@@ -255,7 +256,7 @@ func (r *rig) hold(q *Request, backend int) {
 	}
 }
 
-func TestPublishedPreciseStretchesWhatPodsHave(t *testing.T) {
+func TestPublishedPreciseScorerNormalizesMatches(t *testing.T) {
 	r := newRig(t, "llm-d-73-precise", 3)
 	hold := func(backend, units int) {
 		clear(r.engines[backend].held)
@@ -279,7 +280,7 @@ func TestPublishedPreciseStretchesWhatPodsHave(t *testing.T) {
 	hold(0, 0)
 	hold(1, 1)
 	set(0, 1, 0)
-	r.only(prompt(1, 10), 1) // alone it counts as all
+	r.only(prompt(1, 10), 1) // the only match scores as a full one
 }
 
 func TestPublishedEstimateSeesTheBeginningOnly(t *testing.T) {
@@ -299,12 +300,13 @@ func TestDynamoAddsPrefillAndDecodeBlocks(t *testing.T) {
 	r := newRig(t, "dynamo", 2)
 	first := r.route(prompt(1, 10))
 	held, other := first.Backend, 1-first.Backend
-	// To prefill there 10 + 10 - 10, in use 10: 20. Elsewhere 10 + 10: 20.
+	// At the holder: 10 + 10 - 10 blocks to prefill and 10 in use, so 20. Elsewhere: 10 + 10, also
+	// 20.
 	r.among(prompt(1, 10), 0, 1)
 	first.Begin(0)
-	// There 0 + 10, elsewhere 10 + 10.
+	// At the holder: 0 + 10. Elsewhere: 10 + 10.
 	r.only(prompt(1, 10), held)
-	// Of another prompt there 10 + 20, elsewhere 10 + 10.
+	// For another prompt, at the holder: 10 + 20. Elsewhere: 10 + 10.
 	r.only(prompt(2, 10), other)
 	first.End(0)
 	r.only(prompt(1, 10), held)
@@ -406,7 +408,7 @@ func TestTheRingSpillsAtItsBound(t *testing.T) {
 	if n := r.counts(q, 1); n[home] != 0 {
 		t.Error("stayed above the bound")
 	}
-	// All above it: the first on the ring after all.
+	// If all backends are above the bound, the first on the ring is chosen.
 	*r.books = *newBooks(1, 4, false, 0)
 	for b := range 4 {
 		r.load(b, 1)
@@ -424,7 +426,7 @@ func TestLeastTokensCountsCachedOnesToo(t *testing.T) {
 	r.among(prompt(1, 10), 0, 1)
 }
 
-func TestTheOracleCountsWhatIsOnItsWay(t *testing.T) {
+func TestOracleCountsPromptsStillInFlight(t *testing.T) {
 	r := newRig(t, "oracle", 3, gateways(8, Nothing, time.Second))
 	q := prompt(1, 20)
 	a := r.Route(5, q, 0)
@@ -434,8 +436,9 @@ func TestTheOracleCountsWhatIsOnItsWay(t *testing.T) {
 	r.among(prompt(1, 20), 0, 1, 2)
 }
 
-func TestRulesByEventsLeaveTheHolderAtTheirOwnPoint(t *testing.T) {
-	// 8,064 cached tokens outweigh seven requests of 1,024; the two tiers change at 33 requests.
+func TestEventBasedRulesLeaveTheHolderAtTheirOwnThresholds(t *testing.T) {
+	// 8,064 cached tokens outweigh seven requests of 1,024. The two-tier rule switches at 33
+	// requests.
 	for name, want := range map[string]int{"smg-prefill-cost": 8, "dynamo-two-tier": 33} {
 		r, request := newRig(t, name, 2), prompt(1, 63)
 		for _, unit := range request.Names {
@@ -478,7 +481,7 @@ func newOracleRig(t *testing.T, first, second engine.Profile) *oracleRig {
 	return r
 }
 
-// decode lets a request begin its answer on a backend.
+// decode routes a request to the given backend and starts its decoding.
 func (r *oracleRig) decode(q *Request, backend int) *Ticket {
 	r.Remove(1 - backend)
 	defer r.Restore(1 - backend)
@@ -492,7 +495,7 @@ func answering(q *Request, tokens int) *Request {
 	return q
 }
 
-func TestOracleLeavesABusyHolderOnlyForALongAnswer(t *testing.T) {
+func TestOracleLeavesABusyHolderOnlyForALongResponse(t *testing.T) {
 	r := newOracleRig(t, engine.Profile32B, engine.Profile32B)
 	var tickets []*Ticket
 	for range 8 {
@@ -507,7 +510,7 @@ func TestOracleLeavesABusyHolderOnlyForALongAnswer(t *testing.T) {
 	r.only(answering(prompt(1, 100), 2000), 0)
 }
 
-func TestOracleJoinsTheAnswerThatEndsSooner(t *testing.T) {
+func TestOraclePrefersTheEngineWhoseRequestEndsSooner(t *testing.T) {
 	r := newOracleRig(t, engine.Profile32B, engine.Profile32B)
 	r.decode(answering(prompt(1, 100), 2000), 0)
 	r.decode(answering(prompt(2, 100), 1000), 1)
@@ -532,7 +535,7 @@ func TestOracleKnowsTheEnginesSpeedsAndLimits(t *testing.T) {
 	}
 }
 
-func TestOnlyTheOracleAndDynamoLearnOfAnUnseenBegin(t *testing.T) {
+func TestOnlyTheOracleAndDynamoSeeTheFirstTokenOfANonStreamingRequest(t *testing.T) {
 	for name, want := range map[string]int{"oracle": 0, "dynamo": 0, "llm-d-affinity": 10 * unit} {
 		r := newRig(t, name, 1)
 		r.route(prompt(1, 10)).BeginUnseen(0)

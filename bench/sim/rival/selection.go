@@ -9,28 +9,29 @@ import (
 // in.
 type selection struct {
 	request *Request
-	unit    int   // tokens of a unit
+	unit    int   // tokens per unit
 	live    []int // backends to choose from, ascending; at least one
 	down    []bool
-	// match is how many units at the beginning each backend is believed to have,
-	// in the way that the rule's router counts.
+	// match is how many leading units each backend is believed to have, counted in the way of the
+	// rule's router.
 	match []int
 	// loaded is how many units of the prompt each backend would load from its CPU tier. Only KV events show that.
 	loaded []int
-	// busy is how many units at the beginning requests at each backend use.
+	// busy is how many leading units of the prompt are in use by requests at each backend.
 	busy []int
-	// loads are in the gateway's books, figures the engines' own as of the last scrape.
+	// loads are the gateway's own bookings, and figures are the engines' metrics as of the last
+	// scrape.
 	loads   []load
 	figures []figure
 	// batches are the requests at each engine; only the oracle has them.
 	batches []batch
-	// cold is when each backend last got a request that matched no backend, as a growing number; 0
-	// for never.
+	// cold is the sequence number of each backend's last request that matched no backend, or 0 if
+	// it has had none.
 	cold []uint64
 	rand func() uint64
 }
 
-// figure is what an engine exports.
+// figure holds the metrics that an engine exports.
 type figure struct {
 	waiting int
 	usage   float64
@@ -49,7 +50,7 @@ func (q *selection) filter(keep func(backend int) bool) *selection {
 	return &kept
 }
 
-// cheapest returns the live backend of the lowest cost, a random one of equals.
+// cheapest returns the live backend with the lowest cost, breaking ties at random.
 func (q *selection) cheapest(cost func(backend int) float64) int {
 	best, equals, lowest := none, uint64(0), 0.0
 	for _, b := range q.live {
@@ -65,7 +66,7 @@ func (q *selection) cheapest(cost func(backend int) float64) int {
 	return best
 }
 
-// leastRequests returns a live backend of the fewest requests.
+// leastRequests returns a live backend with the fewest requests.
 func (q *selection) leastRequests() int {
 	return q.cheapest(func(b int) float64 { return float64(q.loads[b].requests) })
 }
@@ -78,7 +79,8 @@ func (q *selection) longestMatch() (units int) {
 	return units
 }
 
-// leastRequestsWith returns a backend of the fewest requests, among the live ones that have so many units.
+// leastRequestsWith returns a backend with the fewest requests, among the live ones that match at
+// least the given units.
 func (q *selection) leastRequestsWith(units int) int {
 	return q.cheapest(func(b int) float64 {
 		if q.match[b] < units {

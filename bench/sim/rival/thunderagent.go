@@ -6,16 +6,17 @@ import (
 	"time"
 )
 
-// ThunderAgent pauses whole agents between their turns, so that those on a worker fit its cache (arXiv
-// 2602.13692). Clients name their agent in each request, and say when it has ended. Its priorities for
-// Dynamo's own queue are left out. It belongs to one goroutine.
+// ThunderAgent pauses whole agents between their turns, so that those on a worker fit its cache
+// (arXiv 2602.13692). Clients identify their agent in each request, and report when it has ended.
+// Its priorities for Dynamo's own queue are left out. It is not safe for concurrent use.
 type ThunderAgent struct {
 	// Capacity is the tokens that each worker's cache holds, 0 for a worker that is down.
 	Capacity []int
 	programs []*program // in the order of their first requests
 }
 
-// ThunderAgentName is the name of the rule of ThunderAgent. It is no Fleet, since it also holds requests.
+// ThunderAgentName is the policy name of ThunderAgent. It is not a Fleet, since it also queues
+// requests.
 const ThunderAgentName = "thunderagent"
 
 // The defaults of Dynamo's ThunderAgent router: ai-dynamo/dynamo at 3d6e8a7e,
@@ -24,7 +25,7 @@ const (
 	// ThunderAgentInterval is the time between two calls of Schedule, and ThunderAgentWait the longest wait.
 	ThunderAgentInterval = 5 * time.Second
 	ThunderAgentWait     = 30 * time.Minute
-	// Shares of a worker's cache.
+	// These are fractions of a worker's cache.
 	pauseAbove  = 0.95
 	pauseDownTo = 0.80
 	resumeUpTo  = 0.85
@@ -38,7 +39,7 @@ type program struct {
 	tokens int
 	steps  int
 	worker int // none while it is paused
-	// requests are its unanswered ones, and held the ones that wait.
+	// requests counts its unfinished requests, and held has the callbacks of those that wait.
 	requests int
 	held     []func(worker int)
 	marked   bool // it pauses when its turn ends
@@ -75,7 +76,8 @@ func (t *ThunderAgent) Begin(id uint64, promptTokens int, send func(worker int))
 	}
 }
 
-// End records the end of a request, with the tokens of its prompt and answer. last ends the program too.
+// End records the end of a request, with the tokens of its prompt and response. last ends the
+// program too.
 func (t *ThunderAgent) End(id uint64, tokens int, last bool) {
 	p := t.find(id)
 	p.tokens = tokens
@@ -147,8 +149,9 @@ func (t *ThunderAgent) Schedule() {
 	}
 }
 
-// resumable returns the paused programs that the workers have room for together, the smallest first. Those
-// whose next turn waits take that room before new ones, and those before the ones that are not back yet.
+// resumable returns the paused programs that fit into the workers' total free cache, the smallest
+// first. Programs whose next turn is waiting have priority, then new programs, and last those that
+// have not sent their next turn yet.
 func (t *ThunderAgent) resumable() (chosen []*program) {
 	room := 0
 	for worker := range t.Capacity {
