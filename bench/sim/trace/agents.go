@@ -9,16 +9,17 @@ import (
 	"kvca/state/ring"
 )
 
-// agents reads one file. Read calls line for each line until that reports done, which means that Options.Limit is reached, and then end. A
-// session's requests collect in open. When the next session begins they are kept, unless they would exceed the limit.
+// agents reads one file of agent sessions. Read calls line for each line until that reports done,
+// which means that Options.Limit is reached, and then calls end. A session's requests are collected
+// in open. When the next session begins they are kept, unless they would exceed the limit.
 type agents struct {
 	options  Options
 	sessions []Session
-	kept     int                 // requests in them
-	units    int                 // names in them and in open
-	seen     map[string]struct{} // names of sessions
+	kept     int                 // requests in sessions
+	units    int                 // unit names in sessions and in open
+	seen     map[string]struct{} // the names of the sessions so far
 
-	// leftOut is of the sessions that were kept, and leftOutSoFar also of the one that is being read.
+	// leftOut covers the sessions that were kept, and leftOutSoFar also the one that is being read.
 	leftOut, leftOutSoFar LeftOut
 
 	name   string // of the session that is being read
@@ -28,12 +29,12 @@ type agents struct {
 
 func newAgents(o Options) *agents { return &agents{options: o, seen: map[string]struct{}{}} }
 
-// chain is how far an agent or a sub-agent has come.
+// chain is the parsing state of one agent or sub-agent.
 type chain struct {
-	after   int           // place of its latest request that was kept, or of its parent's before its first; -1: none
-	carried time.Duration // thinks of what was left out since
+	after   int           // index of its latest kept request, or of its parent's if it has none; -1 for none
+	carried time.Duration // the think times of the requests that were left out since then
 	records int           // its lines so far
-	ended   float64       // when the latest was answered, in s since the chain began
+	ended   float64       // when its latest response ended, in s since the chain began
 }
 
 // think returns the pause before l, the chain's next request, capped at most.
@@ -45,8 +46,8 @@ func (c *chain) think(l *agentLine, most time.Duration) time.Duration {
 	return min(c.carried+seconds(s), most)
 }
 
-// step records l. place is its index in the session, or -1 if it was left out; its think time then
-// carries over to the next request.
+// step records l. position is its index in the session, or -1 if it was left out; its think time
+// then carries over to the next request.
 func (c *chain) step(l *agentLine, position int, think time.Duration) {
 	c.carried = think
 	if position >= 0 {
@@ -99,7 +100,8 @@ func (a *agents) request(l *agentLine) error {
 	return nil
 }
 
-// chain is l's. A new one begins where its parent is, which is how the file says what spawned it.
+// chain returns the chain of l. A new chain begins after its parent's latest request, which is how
+// the file shows what spawned it.
 func (a *agents) chain(l *agentLine) *chain {
 	c := a.chains[l.Chain]
 	if c == nil {
@@ -112,7 +114,7 @@ func (a *agents) chain(l *agentLine) *chain {
 	return c
 }
 
-// close ends the session that is being read. It tells whether there is room for more.
+// close ends the session that is being read. It reports whether the limit allows more.
 func (a *agents) close() bool {
 	if a.options.Limit > 0 && a.kept+len(a.open) > a.options.Limit {
 		a.open = nil
@@ -148,12 +150,13 @@ func (l *LeftOut) add(promptTokens, outputTokens int) {
 
 const (
 	agentBlock = 64 // tokens that one id stands for
-	maxDepth   = 8  // of sub-agents of sub-agents; the published file has one
+	maxDepth   = 8  // nesting of sub-agents; the published file has one level
 	maxID      = 1 << 48
 	agentWant  = `want {"s": session, "t": s, "in": tokens, "out": tokens, "think": s, "api": s, "m": model, "h": [[first id, count], ...]}`
 )
 
-// agentLine is one request, or what precedes a session (Meta). Pointers tell what is missing; Think and API may be.
+// agentLine is one request, or a session's header (Meta). A nil pointer marks a missing field.
+// Think and API are optional.
 type agentLine struct {
 	Chain  string     `json:"s"` // session, or session/sN
 	Meta   int        `json:"meta"`
@@ -161,7 +164,7 @@ type agentLine struct {
 	At     *float64   `json:"t"` // since its chain began
 	Input  *int       `json:"in"`
 	Output *int       `json:"out"`
-	Think  *float64   `json:"think"` // from the end of the one before in its chain
+	Think  *float64   `json:"think"` // from the end of the previous request in its chain
 	API    *float64   `json:"api"`   // how long it took
 	Model  string     `json:"m"`
 	Runs   [][]uint64 `json:"h"` // ids of the prompt's complete blocks, as (first, count)
@@ -234,7 +237,7 @@ func (l *agentLine) root() string {
 // parent is the chain that spawned this one, "" for the session's own.
 func (l *agentLine) parent() string { return l.Chain[:max(strings.LastIndexByte(l.Chain, '/'), 0)] }
 
-// keyOf names a chain on the line's model, 0 for no chain.
+// keyOf returns the key of a chain on the line's model, or 0 for no chain.
 func (l *agentLine) keyOf(chain string) uint64 {
 	if chain == "" {
 		return 0
@@ -242,8 +245,8 @@ func (l *agentLine) keyOf(chain string) uint64 {
 	return mix(ring.Key(chain), ring.Key(l.Model))
 }
 
-// names hashes the prompt's block ids into one name for each complete unit. The hash starts from the session and the model, so prompts of
-// different sessions or models share nothing.
+// names hashes the prompt's block ids into one name for each complete unit. The hash starts from
+// the session and the model, so prompts of different sessions or models share nothing.
 func (l *agentLine) names() []uint64 {
 	t := text{
 		name:  mix(ring.Key(l.root()), ring.Key(l.Model)),

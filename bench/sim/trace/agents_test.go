@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// agent is a line of a trace; in is a number of blocks.
+// agent returns a line of an agent trace. in is the prompt's length in blocks.
 func agent(chain string, at float64, think, api string, in int, model, runs string) string {
 	return fmt.Sprintf(`{"s":%q,"t":%v,"in":%d,"out":10,"think":%s,"api":%s,"m":%q,"h":%s}`, chain, at, in*agentBlock, think, api, model, runs)
 }
@@ -48,7 +48,7 @@ func TestSubAgentWaitsForTheRequestBeforeItInTheFile(t *testing.T) {
 	}
 }
 
-func TestChainSkipsWhatIsLeftOutAndAddsItsThinks(t *testing.T) {
+func TestOmittedRequestsThinkTimeCarriesOver(t *testing.T) {
 	const s = time.Second
 	lines := []string{
 		agent("a", 0, "1", "5", 4, "x", "[[1,4]]"),
@@ -69,7 +69,7 @@ func TestChainSkipsWhatIsLeftOutAndAddsItsThinks(t *testing.T) {
 	}
 }
 
-func TestGapStandsInForAMissingThink(t *testing.T) {
+func TestTimestampGapReplacesAMissingThinkTime(t *testing.T) {
 	got := read(t, Options{},
 		agent("a", 0, "0", "5", 2, "x", "[[1,2]]"),
 		agent("a", 8, "null", "null", 2, "x", "[[1,2]]"),
@@ -82,7 +82,7 @@ func TestGapStandsInForAMissingThink(t *testing.T) {
 	}
 }
 
-func TestAgentNamesAreTheModelsAndTheSessionsAndChained(t *testing.T) {
+func TestUnitNamesAreChainedPerSessionAndModel(t *testing.T) {
 	sessions := read(t, Options{},
 		agent("a", 0, "0", "1", 5, "x", "[[1,5]]"),
 		agent("a", 9, "0", "1", 6, "x", "[[1,3],[9,3]]"),
@@ -102,7 +102,7 @@ func TestAgentNamesAreTheModelsAndTheSessionsAndChained(t *testing.T) {
 	}
 }
 
-// common is how many names two prompts begin with together.
+// common returns the length of the common prefix of two lists of names.
 func common(a, b []uint64) int {
 	n := 0
 	for n < min(len(a), len(b)) && a[n] == b[n] {

@@ -8,21 +8,23 @@ import (
 	"time"
 )
 
-// Application is one kind of client of a fleet. Its lengths and times are medians of log-normal distributions.
+// Application is one kind of client of a fleet. Its lengths and times are medians of log-normal
+// distributions.
 type Application struct {
 	// Kind is what it resembles: chats, agents, documents or a batch. It is its requests' Client.
 	Kind string
-	// Share is its part of all answer tokens, relative to the shares of the other applications.
+	// Share is its relative weight in the total output tokens.
 	Share    float64
 	Arrivals Arrivals
 
-	// Each session begins with one of Prefixes texts of PrefixTokens. The k-th of them has a weight of 1/k^Skew.
+	// Each session begins with one of Prefixes texts of PrefixTokens. The k-th of them has a weight
+	// of 1/k^Skew.
 	Prefixes, PrefixTokens int
 	Skew                   float64
 	// OwnTokens follow the prefix. Siblings are sessions that send this same first prompt together.
 	OwnTokens, Siblings int
-	// AnswerTokens is of all its answers. The answers of a session and its siblings are more alike
-	// than others.
+	// AnswerTokens is the median length of its responses. The responses of a session and its
+	// siblings are more alike than others.
 	AnswerTokens int
 
 	// Turns is 1 for single questions. A later turn adds AddedTokens, after a Pause.
@@ -40,7 +42,7 @@ type Arrivals string
 const (
 	Steady  Arrivals = "steady"     // a Poisson process
 	InWaves Arrivals = "in waves"   // the same, at 20 to 100 % of its rate
-	InBatch Arrivals = "in batches" // all of a batchPeriod at its start
+	InBatch Arrivals = "in batches" // all sessions of a batchPeriod start at its beginning
 )
 
 const (
@@ -78,10 +80,12 @@ func DrawApplications(seed uint64) []Application {
 	return list
 }
 
-// An application with longOwnTokens has long contexts, of up to longContextTokens. The smallest cache of a drawn fleet holds one.
+// An application with longOwnTokens has long contexts, of up to longContextTokens. The smallest
+// cache of a drawn fleet holds one.
 const longOwnTokens, longContextTokens = 40_000, 2 * defaultMaxTokens
 
-// lengthen gives one application of agents in four long contexts, and one of chats in four long pauses.
+// lengthen gives long contexts to a quarter of the agent applications, and long pauses to a quarter
+// of the chat applications.
 func lengthen(d draw, a *Application) {
 	switch isLong := oneOf(d, true, false, false, false); {
 	case isLong && a.Kind == "agents":
@@ -142,7 +146,8 @@ type ApplicationOptions struct {
 	Duration         time.Duration
 }
 
-// Applications plays applications side by side. Each has one session at least, and no request has a limit on its answer.
+// Applications generates the combined traffic of several applications. Each has at least one
+// session, and no request sets max_tokens.
 func Applications(o ApplicationOptions) *Trace {
 	t := &Trace{Name: o.Name}
 	shares := 0.0
@@ -158,7 +163,7 @@ func Applications(o ApplicationOptions) *Trace {
 	return t
 }
 
-// starts are the times at which groups of siblings begin, for so many a second.
+// starts returns the times at which groups of siblings begin, at the given rate per second.
 func (a Application) starts(d draw, rate float64, duration time.Duration) (starts []time.Duration) {
 	for _, at := range d.arrivals(rate, duration) {
 		switch {
@@ -194,9 +199,9 @@ func (a Application) sessions(seed uint64, starts []time.Duration) (sessions []S
 	return sessions
 }
 
-// play writes the requests of one session.
+// play generates the requests of one session.
 func (a Application) play(s *speaker, medianAnswer float64) {
-	const maxTokens = 12_000 // of an answer, and of what a turn adds
+	const maxTokens = 12_000 // the limit for a response, and for what a turn adds
 	d := s.draw
 	s.client = a.Kind
 	if a.OwnTokens >= longOwnTokens {

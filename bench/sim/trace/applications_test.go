@@ -29,7 +29,7 @@ func TestDrawnApplicationsDependOnTheSeedAndCoverEveryKind(t *testing.T) {
 	}
 }
 
-func TestApplicationsGetTheirSharesAndSiblingsTheirPrompt(t *testing.T) {
+func TestApplicationsGetTheirSharesAndSiblingsShareAPrompt(t *testing.T) {
 	single := Application{Kind: "single", Share: 3, Arrivals: Steady, Prefixes: 2, PrefixTokens: 500, OwnTokens: 500, Siblings: 1, AnswerTokens: 100, Turns: 1}
 	groups := single
 	groups.Kind, groups.Share, groups.Siblings = "groups", 1, 4

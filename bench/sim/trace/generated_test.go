@@ -76,7 +76,7 @@ func TestGeneratedTraceDependsOnItsSeedOnly(t *testing.T) {
 	}
 }
 
-func TestRateMovesSessionsAndLeavesThemAsTheyAre(t *testing.T) {
+func TestRateChangesOnlyTheStartTimesOfSessions(t *testing.T) {
 	o := TenantOptions{Seed: 5, Tenants: 10, SystemTokens: 300, Rate: 1, Duration: time.Minute}
 	slow := Tenants(o).Sessions
 	o.Rate = 2
@@ -91,7 +91,7 @@ func TestRateMovesSessionsAndLeavesThemAsTheyAre(t *testing.T) {
 	}
 }
 
-func TestTenantsComeOutAsOrdered(t *testing.T) {
+func TestTenantsMatchTheirOptions(t *testing.T) {
 	longtest.SkipIfShort(t)
 	o := TenantWorkloads[1]
 	o.Seed, o.Duration = 1, time.Hour
@@ -134,7 +134,7 @@ func TestTenantsComeOutAsOrdered(t *testing.T) {
 	}
 }
 
-func TestLadderAsksEachPromptAsOften(t *testing.T) {
+func TestLadderSendsEachPromptEquallyOften(t *testing.T) {
 	for _, o := range []LadderOptions{Ladder37, Ladder73} {
 		o.Seed, o.Rate, o.Duration = 1, 30, time.Minute
 		got := Ladder(o)
@@ -223,7 +223,7 @@ func TestBurstSharesItsPrefixAndNothingElse(t *testing.T) {
 	}
 }
 
-// Options that say nothing useful give a small trace, not a panic.
+// Empty or invalid options must give an empty trace, not a panic.
 func TestEmptyOptionsGiveAnEmptyTrace(t *testing.T) {
 	for _, got := range []*Trace{
 		Ladder(LadderOptions{}), Tenants(TenantOptions{}), Burst(BurstOptions{}), Tenants(TenantOptions{Rate: -1, Duration: time.Minute}),

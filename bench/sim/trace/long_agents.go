@@ -8,11 +8,13 @@ import (
 	"kvca/state/ring"
 )
 
-// LongAgentOptions describes agents that start together. Each has 20 turns, and prompts of about 130,000 tokens.
+// LongAgentOptions describes agents that start together. Each has 20 turns, and prompts of about
+// 130,000 tokens.
 type LongAgentOptions struct {
-	// Agents is their number. One engine of ProfileQwen3Coder480B with a CPU tier of 1.82 times its cache is busy with 40.
+	// Agents is their number. One engine of ProfileQwen3Coder480B with a CPU tier of 1.82 times its
+	// cache is busy with 40.
 	Agents int
-	// Seed decides all sizes and pauses. PublishedSeed gives the values in the published runs.
+	// Seed decides all sizes and pauses. PublishedSeed returns the seeds of the published runs.
 	Seed uint64
 	// Ramp is the time over which the agents start, evenly.
 	Ramp time.Duration
@@ -20,7 +22,7 @@ type LongAgentOptions struct {
 	Unnamed bool
 }
 
-// PublishedSeed is the LongAgentOptions.Seed of llm-d's runs with so many agents.
+// PublishedSeed is the LongAgentOptions.Seed of llm-d's runs with the given number of agents.
 func PublishedSeed(agents int) uint64 { return 3007 + uint64(agents) }
 
 // The settings of the load generator, inference-perf 0.7.0.
@@ -32,23 +34,27 @@ const (
 	longAgentVocabulary = 151_643
 )
 
-// What the published settings don't say. These are fitted to the published results.
+// The published settings don't include these values, so they are fitted to the published results.
 const (
-	// tokensPerDrawnToken is how many tokens an engine counts for each that the generator has drawn. It gives the runs' mean prompts.
+	// tokensPerDrawnToken is how many tokens an engine counts for each that the generator has
+	// drawn. It gives the runs' mean prompts.
 	tokensPerDrawnToken = 1.055
 	// generatorPause is the generator's own work between two turns. It gives the runs' mean pauses.
 	generatorPause = 1500 * time.Millisecond
-	// trimmedPercent of the turns come back with another beginning of their message, since the generator trims each text before it
-	// repeats it. It gives the tokens that the lightest run computed.
+	// trimmedPercent is the percentage of turns whose previous message is repeated with a different
+	// beginning, since the generator trims each text before it repeats it. It reproduces the tokens
+	// that the lightest run computed.
 	trimmedPercent = 75
 )
 
-// LongAgents returns one session for each agent. No answer is found in a cache again: the generator puts a blank before it.
+// LongAgents returns one session for each agent. A repeated response never hits the cache, because
+// the generator puts a space before it.
 //
-// The llm-d project measured a fleet of 48 B200 with them: "The KV Cache-Miss Tax", 2026-11-24. The distributions and the seeds
-// are that project's.
+// The llm-d project measured a fleet of 48 B200 with them: "The KV Cache-Miss Tax", 2026-11-24. The
+// distributions and the seeds are that project's.
 func LongAgents(o LongAgentOptions) *Trace {
-	// The order of these draws is the generator's. It plans hundreds of turns for each agent, and sends the first ones.
+	// The order of these draws is the generator's. It plans hundreds of turns for each agent, and
+	// sends the first ones.
 	random := newNumpyRandom(o.Seed)
 	planned := drawSizes(random, o.Agents, sizeRange{540, 48_600, longAgentTurns, 3000})
 	openings := drawSizes(random, o.Agents, sizeRange{160_000, 233_600, 10_000, 200_000})
@@ -74,7 +80,8 @@ func LongAgents(o LongAgentOptions) *Trace {
 	return t
 }
 
-// turns returns an agent's requests. Each has so many new tokens and output tokens, and is followed by a pause of so many seconds.
+// turns returns an agent's requests. For each turn, inputs has its new tokens, outputs its output
+// tokens, and pauses the seconds that follow it.
 func (o LongAgentOptions) turns(agent uint64, inputs, outputs, pauses []int) []Request {
 	requests := make([]Request, longAgentTurns)
 	var names []uint64
@@ -104,7 +111,7 @@ func (o LongAgentOptions) turns(agent uint64, inputs, outputs, pauses []int) []R
 	return requests
 }
 
-// longAgentName names a unit of an agent's prompt.
+// longAgentName returns the name of a unit of an agent's prompt.
 func longAgentName(agent uint64, unit int) uint64 {
 	if unit < longAgentSystemTokens/UnitTokens {
 		return ring.Mix(uint64(unit) + 1)
@@ -112,7 +119,8 @@ func longAgentName(agent uint64, unit int) uint64 {
 	return ring.Mix((agent+1)<<20 + uint64(unit) + 1)
 }
 
-// sizeRange is a log-normal distribution by its mean and standard deviation. Values beyond least and most are moved to these bounds.
+// sizeRange is a log-normal distribution by its mean and standard deviation. Values are clamped to
+// least and most.
 type sizeRange struct{ mean, deviation, least, most float64 }
 
 func drawSizes(random *numpyRandom, count int, r sizeRange) []int {

@@ -1,7 +1,7 @@
 package trace
 
-// LongAnswerOptions describes a reasoning service: single questions behind a few long shared
-// prompts, whose answers take far longer than their prefill.
+// LongAnswerOptions describes a reasoning service: single questions after a few long shared
+// prompts, whose responses take far longer than their prefill.
 type LongAnswerOptions struct {
 	Name string
 	Seed uint64
@@ -10,19 +10,21 @@ type LongAnswerOptions struct {
 	Requests int
 	Rate     float64
 
-	// Prompts is the number of shared prompts; 0 is 1. Each is used half as often as the one before,
-	// and the last as often as the one before it: four have 50, 25, 12.5 and 12.5 % of the requests.
+	// Prompts is the number of shared prompts; 0 means 1. Each is used half as often as the one
+	// before, and the last as often as the one before it: four have 50, 25, 12.5 and 12.5 % of the
+	// requests.
 	Prompts int
-	// PromptTokens is the length of a shared prompt. QuestionTokens follow, each request's own.
+	// PromptTokens is the length of a shared prompt. It is followed by QuestionTokens that are
+	// unique to each request.
 	PromptTokens   int
 	QuestionTokens int
 
-	// MedianAnswerTokens is the median of log-normal answers, which end at 16,000 tokens. The mean is
-	// about 1.5 times the median.
+	// MedianAnswerTokens is the median of the log-normal response lengths, which are capped at
+	// 16,000 tokens. The mean is about 1.5 times the median.
 	MedianAnswerTokens int
 }
 
-// Two workloads of long answers. Either keeps eight engines of the 32B profile busy.
+// These are two workloads with long responses. Either keeps eight engines of the 32B profile busy.
 var (
 	// SharedPrompts has four system prompts of 12,288 tokens.
 	SharedPrompts = LongAnswerOptions{
@@ -35,13 +37,13 @@ var (
 )
 
 const (
-	// maxAnswerTokens is the clients' limit on a long answer.
+	// maxAnswerTokens is the clients' limit on a long response.
 	maxAnswerTokens = 16_000
-	// spreadAnswers is the standard deviation of the logarithm of a long answer's length.
+	// spreadAnswers is the standard deviation of the logarithm of a long response's length.
 	spreadAnswers = 0.9
 )
 
-// LongAnswers has each request in a session of its own.
+// LongAnswers generates the workload, with each request in a separate session.
 func LongAnswers(o LongAnswerOptions) *Trace {
 	t := &Trace{Name: o.Name}
 	arrivals := seeded(o.Seed, 0)
@@ -67,5 +69,5 @@ func (o LongAnswerOptions) request(serial uint64) Request {
 	return p.request(answer)
 }
 
-// answerTokens bounds the length of a long answer.
+// answerTokens caps the length of a long response.
 func answerTokens(length float64) int { return int(min(length+1, maxAnswerTokens)) }

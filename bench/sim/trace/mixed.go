@@ -8,20 +8,24 @@ import (
 
 // The kinds of client of Mixed, as Request.Client has them.
 const (
-	// ChatClient is a person who asks about a document, without a session name, and reads for 45 s between turns.
+	// ChatClient is a person who asks about a document, sends no session header, and reads for 45 s
+	// between turns.
 	ChatClient = "chat"
-	// CoderClient is a person's coding agent. It calls a few tools, and then waits 90 s for the next task.
+	// CoderClient is a person's coding agent. It calls a few tools, and then waits 90 s for the
+	// next task.
 	CoderClient = "coder"
 	// BatchClient is an agent with a long context that calls tools without a break.
 	BatchClient = "batch"
-	// AgentClient is a coding agent whose pauses and tool results have heavy tails. It starts teams of SubAgentClient.
+	// AgentClient is a coding agent whose pauses and tool results have heavy tails. It starts teams
+	// of SubAgentClient.
 	AgentClient    = "agent"
 	SubAgentClient = "sub-agent"
 	// QuestionClient asks one question about each of many long documents.
 	QuestionClient = "question"
 )
 
-// MixedOptions describes several kinds of client on one fleet. A kind whose number is 0 is left out.
+// MixedOptions describes several kinds of client on one fleet. A kind whose number is 0 is left
+// out.
 type MixedOptions struct {
 	Name string
 	Seed uint64
@@ -30,18 +34,20 @@ type MixedOptions struct {
 	ChatsPerMinute, CodersPerMinute, AgentsPerMinute float64
 	Duration                                         time.Duration
 
-	// BatchAgents begin together at BatchStart. Each has BatchTurns on average, and answers of BatchAnswerTokens
-	// at the median.
+	// BatchAgents begin together at BatchStart. Each has BatchTurns on average, and responses of
+	// BatchAnswerTokens at the median.
 	BatchAgents, BatchTurns, BatchAnswerTokens int
 	BatchStart                                 time.Duration
-	// UnequalBatch gives them contexts of 10,000 to 200,000 tokens with a heavy tail, in place of about 36,000.
+	// UnequalBatch gives them contexts of 10,000 to 200,000 tokens with a heavy tail, in place of
+	// about 36,000.
 	UnequalBatch bool
 
 	// QuestionWorkers begin at BatchStart too. Each sends Questions, one after the other.
 	QuestionWorkers, Questions int
 }
 
-// Mixed has a session for each person, agent and worker. Sub-agents are in their parent's.
+// Mixed generates the workload, with a session for each person, agent and worker. Sub-agents are in
+// their parent's session.
 func Mixed(o MixedOptions) *Trace {
 	t := &Trace{Name: o.Name}
 	arrivals := func(stream uint64, perMinute float64) []time.Duration {
@@ -141,8 +147,8 @@ func playAgent(s *speaker) {
 	}
 }
 
-// playTeam starts sub-agents. A request waits for one answer only, so the parent goes on after the sub-agent with
-// the most turns.
+// playTeam starts sub-agents. A request can wait for only one response, so the parent continues
+// after the sub-agent with the most turns.
 func playTeam(parent *speaker) {
 	var system text
 	// All sub-agents have the same system prompt. hotKind is only a seed for its content.
@@ -171,16 +177,18 @@ func callTool(s *speaker) {
 type Batch struct {
 	// Client is the Request.Client of its requests.
 	Client string
-	// Workers is how many requests it keeps open, and Questions how many each worker sends.
+	// Workers is how many requests it keeps in flight, and Questions how many each worker sends.
 	Workers, Questions int
-	// PromptTokens and AnswerTokens are means. The lengths are uniform, from half to one and a half times as many.
+	// PromptTokens and AnswerTokens are means. The lengths are uniform, from half to one and a half
+	// times as many.
 	PromptTokens, AnswerTokens int
-	// Each prompt follows one of so many Documents of DocumentTokens, unless that is 0.
+	// Each prompt begins with one of Documents shared documents of DocumentTokens each, unless
+	// Documents is 0.
 	Documents, DocumentTokens int
 }
 
-// SharedFleet has batches that begin within 8 s. From then on, a question of ChatClient arrives about once a second,
-// for chatTime.
+// SharedFleet generates batches that begin within 8 s. From then on, a question of ChatClient
+// arrives about once a second, for chatTime.
 func SharedFleet(seed uint64, chatTime time.Duration, batches ...Batch) *Trace {
 	const rampUp = 8 * time.Second
 	t := &Trace{Name: "shared-fleet"}

@@ -11,12 +11,12 @@ import (
 
 const (
 	mooncakeBlock = 512                        // tokens that one hash id stands for
-	blockUnits    = mooncakeBlock / UnitTokens // units in it
-	quantum       = 3000 * time.Millisecond    // of the published timestamps
+	blockUnits    = mooncakeBlock / UnitTokens // units per block
+	quantum       = 3000 * time.Millisecond    // the resolution of the published timestamps
 	mooncakeWant  = `want {"timestamp": ms, "input_length": tokens, "output_length": tokens, "hash_ids": [id of each 512 tokens]}`
 )
 
-// mooncakeLine is one request. Pointers tell what is missing.
+// mooncakeLine is one request. A nil pointer marks a missing field.
 type mooncakeLine struct {
 	Timestamp *float64 `json:"timestamp"`
 	Input     *int     `json:"input_length"`
@@ -44,7 +44,8 @@ func parseMooncake(b []byte) (*mooncakeLine, error) {
 	return l, nil
 }
 
-// names splits each id, which names its block together with all before it, into units.
+// names splits each block ID, which covers its block and all earlier ones, into the names of its
+// units.
 func (l *mooncakeLine) names() []uint64 {
 	names := make([]uint64, *l.Input/UnitTokens)
 	for i := range names {
@@ -53,14 +54,14 @@ func (l *mooncakeLine) names() []uint64 {
 	return names
 }
 
-// mooncake collects the requests of one file, each as a session of its own. Its reader calls line for each line, until that reports done
-// because Options.Limit is reached, and then end.
+// mooncake collects the requests of one file, each as a session of its own. Its reader calls line
+// for each line, until that reports done because Options.Limit is reached, and then end.
 type mooncake struct {
 	options  Options
 	sessions []Session
 	units    int
 	latest   time.Duration
-	second   map[uint64]struct{} // second ids that have come
+	second   map[uint64]struct{} // the second block IDs seen so far
 }
 
 func newMooncake(o Options) *mooncake {
@@ -90,9 +91,9 @@ func (m *mooncake) line(b []byte) (done bool, err error) {
 	return len(m.sessions) == m.options.Limit, nil
 }
 
-// followUp guesses whether a request continues a conversation, which the trace does not say. The first block proves nothing, since it is a
-// system prompt that conversations share. So a request is a follow-up if an earlier one had the same second block. followUp remembers that
-// block.
+// followUp guesses whether a request continues a conversation, which the trace does not say. The
+// first block proves nothing, since it is a system prompt that conversations share. So a request is
+// a follow-up if an earlier one had the same second block. followUp remembers that block.
 func (m *mooncake) followUp(ids []uint64) bool {
 	if len(ids) < 2 {
 		return false

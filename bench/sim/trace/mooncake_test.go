@@ -15,7 +15,7 @@ func mooncakeRequest(t *testing.T, lines ...string) []Request {
 	return requests
 }
 
-func TestMooncakeBlockIsFourUnitsAndAPartialOneCountsAsFarAsItIsComplete(t *testing.T) {
+func TestMooncakeBlocksAreSplitIntoCompleteUnits(t *testing.T) {
 	got := mooncakeRequest(t,
 		`{"timestamp": 0, "input_length": 1024, "output_length": 5, "hash_ids": [0, 7]}`,
 		`{"timestamp": 3000, "input_length": 900, "output_length": 5, "hash_ids": [0, 7]}`,
@@ -32,7 +32,7 @@ func TestMooncakeBlockIsFourUnitsAndAPartialOneCountsAsFarAsItIsComplete(t *test
 	}
 }
 
-func TestMooncakeFollowUpIsOneWhoseSecondBlockHasCome(t *testing.T) {
+func TestMooncakeRequestWithAKnownSecondBlockIsAFollowUp(t *testing.T) {
 	got := mooncakeRequest(t,
 		`{"timestamp": 0, "input_length": 1024, "output_length": 5, "hash_ids": [0, 7]}`,
 		`{"timestamp": 3000, "input_length": 1024, "output_length": 5, "hash_ids": [0, 8]}`,
@@ -45,7 +45,7 @@ func TestMooncakeFollowUpIsOneWhoseSecondBlockHasCome(t *testing.T) {
 	}
 }
 
-func TestMooncakeGroupIsSpreadUntilTheNext(t *testing.T) {
+func TestMooncakeRequestsAreSpreadUntilTheNextTimestamp(t *testing.T) {
 	raw := `{"timestamp": 0, "input_length": 5, "output_length": 5, "hash_ids": [0]}`
 	lines := slices.Repeat([]string{raw}, 1000)
 	lines = append(lines, `{"timestamp": 2000, "input_length": 5, "output_length": 5, "hash_ids": [0]}`)

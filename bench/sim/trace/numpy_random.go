@@ -8,9 +8,10 @@ import (
 
 // numpyRandom is PCG64 with the output function XSL-RR. Go's rand.PCG has another one.
 //
-// It draws the same numbers as numpy.random.default_rng(seed). Published runs name their seeds, and a replay needs their very
-// draws: for 300 long agents, three seeds gave mean turns of 47, 67 and 74 s. The algorithms are O'Neill's PCG64 and seed
-// sequence, Marsaglia and Tsang's ziggurat, and Lemire's bounded integers.
+// It draws the same numbers as numpy.random.default_rng(seed). Published runs state their seeds,
+// and a replay needs exactly their numbers: for 300 long agents, three seeds gave mean turns of 47,
+// 67 and 74 s. The algorithms are O'Neill's PCG64 and seed sequence, Marsaglia and Tsang's
+// ziggurat, and Lemire's bounded integers.
 type numpyRandom struct {
 	state, increment uint128
 }
@@ -67,10 +68,11 @@ func (r *numpyRandom) uint64() uint64 {
 	return bits.RotateLeft64(r.state.high^r.state.low, -int(r.state.high>>58))
 }
 
-// uniform is from 0 to below 1.
+// uniform draws a number in [0, 1).
 func (r *numpyRandom) uniform() float64 { return float64(r.uint64()>>11) / (1 << 53) }
 
-// skipIntegers uses up what so many integers below bound take: 32 bits each, and again for each that would be biased.
+// skipIntegers consumes the random bits that count integers below bound would use: 32 bits each,
+// and 32 more for each draw that is rejected as biased.
 func (r *numpyRandom) skipIntegers(count int, bound uint32) {
 	for count > 0 {
 		both := r.uint64()
@@ -82,7 +84,8 @@ func (r *numpyRandom) skipIntegers(count int, bound uint32) {
 	}
 }
 
-// The ziggurat covers the normal density with layers of equal area. The lowest, number 0, includes the tail.
+// The ziggurat covers the normal density with layers of equal area. The lowest, number 0, includes
+// the tail.
 const (
 	zigguratLayers = 256
 	zigguratArea   = 0.004928673233974655
@@ -101,7 +104,7 @@ var zigguratEdges = sync.OnceValue(func() *[zigguratLayers]float64 {
 // bell is the normal density, scaled to 1 at 0.
 func bell(x float64) float64 { return math.Exp(-x * x / 2) }
 
-// normal has the mean 0 and the standard deviation 1.
+// normal draws a number with the mean 0 and the standard deviation 1.
 func (r *numpyRandom) normal() float64 {
 	edges := zigguratEdges()
 	for {

@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// Open reads a trace file, Mooncake's or agent sessions, packed by gzip or not.
+// Open reads a trace file in Mooncake's or the agent sessions' format, gzipped or not.
 func Open(path string, o Options) (*Trace, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -32,13 +32,13 @@ func Open(path string, o Options) (*Trace, error) {
 
 // format reads one form of file, line by line.
 type format interface {
-	// line takes the next line; done tells that no more are wanted.
+	// line parses the next line. done reports that no more are needed.
 	line(b []byte) (done bool, err error)
-	// end gives what was read.
+	// end returns the trace that was read.
 	end() (*Trace, error)
 }
 
-// Read reads a trace from r; name is what errors call it, and the trace.
+// Read reads a trace from r. name is used in errors and as the trace's name.
 func Read(name string, r io.Reader, o Options) (*Trace, error) {
 	if err := o.Validate(); err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
@@ -92,7 +92,7 @@ func readAll(l *lines, o Options) (format, error) {
 
 const wantForms = `a JSON object with "hash_ids" (Mooncake) or "s" (agent sessions)`
 
-// formatOf tells the formats apart by a file's first line.
+// formatOf detects the format from a file's first line.
 func formatOf(b []byte, o Options) (format, error) {
 	var keys struct {
 		Mooncake json.RawMessage `json:"hash_ids"`
@@ -124,25 +124,26 @@ type Options struct {
 	// Seed spreads out the requests that have the same timestamp.
 	Seed uint64
 
-	// Speed makes times pass so much faster: clients' pauses and the gaps between sessions, not what a fleet takes. From 0.01 to 1e6;
-	// 0 is 1.
+	// Speed divides the clients' pauses and the gaps between sessions. It does not affect the
+	// fleet's latency. It ranges from 0.01 to 1e6, and 0 means 1.
 	Speed float64
 
-	// MaxThink cuts the time for which a client thinks, before Speed. Agent sessions have nights in them, 26 hours at the longest: as
-	// recorded, 64 lanes come to one request in three seconds, of which no fleet takes notice; cut to 5 min, to 1.5 a second. 0 leaves
-	// what was recorded.
+	// MaxThink caps a client's think time, before Speed is applied. Agent sessions include
+	// overnight pauses of up to 26 hours. As recorded, 64 lanes send one request every three
+	// seconds, which loads no fleet. With a cap of 5 min, they send 1.5 a second. 0 keeps the
+	// recorded times.
 	MaxThink time.Duration
 
-	// Limit is the number of requests at most: whole sessions, from the first on. 0 is all. Less than the first session has is an
-	// error.
+	// Limit is the maximum number of requests. Only whole sessions are kept, from the first on. 0
+	// means all. A limit below the first session's requests is an error.
 	Limit int
 
-	// Lanes is how many agent sessions go on side by side. More of them press harder on the caches. 0 is 64. A Mooncake trace has
-	// timestamps and no use for it.
+	// Lanes is how many agent sessions run concurrently. More lanes put more pressure on the
+	// caches. 0 means 64. A Mooncake trace has timestamps and ignores it.
 	Lanes int
 
-	// MaxTokens leaves out requests whose prompt and answer are longer: an engine with a smaller cache would only refuse them. 0 is
-	// 131,072.
+	// MaxTokens omits requests whose prompt and response together are longer, since an engine with
+	// a smaller cache would only reject them. 0 means 131,072.
 	MaxTokens int
 }
 
@@ -151,7 +152,7 @@ const (
 	defaultMaxTokens = 128 << 10
 )
 
-// Validate returns all faults.
+// Validate returns all errors in the options, joined into one.
 func (o Options) Validate() error {
 	var faults []error
 	if o.Speed != 0 && !(o.Speed >= 0.01 && o.Speed <= 1e6) {
@@ -187,7 +188,7 @@ const (
 	maxLines = 4 << 20
 	// maxUnits is 1 GiB of names.
 	maxUnits = 1 << 27
-	// maxLength is of a prompt or an answer, in tokens.
+	// maxLength is the limit for a prompt or a response, in tokens.
 	maxLength = 1 << 24
 )
 
@@ -196,7 +197,7 @@ var (
 	errNothing  = errors.New("no request is left within the limits")
 )
 
-// lines reads a file line by line and says where it is.
+// lines reads a file line by line and tracks the line number.
 type lines struct {
 	name string
 	scan *bufio.Scanner
@@ -213,8 +214,8 @@ func newLines(name string, r io.Reader) (*lines, error) {
 	return &lines{name: name, scan: scan}, nil
 }
 
-// Unpack returns the bytes of a file that may be gzipped. It goes by the first bytes, since a pipe
-// has no name.
+// Unpack returns the bytes of a file that may be gzipped. It detects gzip from the first bytes,
+// since a pipe has no name.
 func Unpack(file io.Reader) (io.Reader, error) {
 	buffered := bufio.NewReaderSize(file, 64<<10)
 	if magic, _ := buffered.Peek(2); string(magic) != "\x1f\x8b" {
@@ -227,7 +228,8 @@ func Unpack(file io.Reader) (io.Reader, error) {
 	return unpacker, nil
 }
 
-// next returns the next line that is not blank, or io.EOF at the end. It is valid until the next call.
+// next returns the next line that is not blank, or io.EOF at the end. It is valid until the next
+// call.
 func (l *lines) next() ([]byte, error) {
 	for {
 		line, err := l.read()
@@ -253,7 +255,7 @@ func (l *lines) read() ([]byte, error) {
 	return l.scan.Bytes(), nil
 }
 
-// fault says where err was met.
+// fault adds the file name and the line number to err.
 func (l *lines) fault(err error) error { return fmt.Errorf("%s: line %d: %w", l.name, l.n, err) }
 
 var errMissing = errors.New("it is missing")
@@ -281,7 +283,7 @@ func checkTime(key string, value *float64, unit time.Duration) error {
 	return nil
 }
 
-// checkOptionalTime is for what some lines know and others have as null.
+// checkOptionalTime is like checkTime, but accepts a missing value.
 func checkOptionalTime(key string, value *float64, unit time.Duration) error {
 	if value == nil {
 		return nil

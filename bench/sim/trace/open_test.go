@@ -41,7 +41,7 @@ func read(t testing.TB, o Options, lines ...string) *Trace {
 	return got
 }
 
-// sound holds what is true of every trace.
+// sound checks the invariants of a trace.
 func sound(t testing.TB, got *Trace) {
 	t.Helper()
 	for i, s := range got.Sessions {
@@ -76,7 +76,7 @@ func soundRequest(t testing.TB, session []Request, i int) {
 	}
 }
 
-func TestFormatIsToldByTheFirstLinePackedOrNot(t *testing.T) {
+func TestFormatIsDetectedFromTheFirstLineGzippedOrNot(t *testing.T) {
 	for _, line := range []string{goodMooncake, goodAgent} {
 		path := filepath.Join(t.TempDir(), "some.jsonl")
 		if err := os.WriteFile(path, []byte(line+"\n"), 0o600); err != nil {
@@ -153,7 +153,7 @@ func TestDamagedFileIsAnError(t *testing.T) {
 	}
 }
 
-func TestOptionFaultsComeTogether(t *testing.T) {
+func TestValidateReportsAllOptionErrors(t *testing.T) {
 	err := Options{Speed: -1, Limit: -1, Lanes: -1, MaxTokens: -1, MaxThink: -1}.Validate()
 	if err == nil || len(err.(interface{ Unwrap() []error }).Unwrap()) != 5 {
 		t.Errorf("faults %v", err)
@@ -212,7 +212,7 @@ func TestSameSeedGivesTheSameTrace(t *testing.T) {
 	}
 }
 
-// Whatever a file holds, it is read into a sound trace or refused, and never with a time out of range.
+// Any input must either be rejected or give a valid trace, with no time out of range.
 func FuzzRead(f *testing.F) {
 	for _, s := range []string{
 		goodMooncake, goodAgent, goodMooncake + "\n" + goodMooncake, goodAgent + "\n" + strings.Replace(goodAgent, `"a"`, `"a/s1"`, 1),

@@ -9,13 +9,14 @@ import (
 
 // text builds a prompt piece by piece. Its name is a hash of all pieces so far.
 type text struct {
-	name   uint64 // of all that has been written; before that, of where it begins
+	name   uint64 // the hash of all that has been written, or the initial seed
 	tokens int
 	names  []uint64 // of the complete units
 	marks  []Mark
 }
 
-// write appends the first tokens of a content, which stands for an endless text.
+// write appends the first tokens of a content. A content is a number that stands for an infinite
+// text.
 func (t *text) write(content uint64, tokens int) {
 	for at := 0; at < tokens; {
 		n := min(tokens-at, UnitTokens-t.tokens%UnitTokens)
@@ -34,14 +35,14 @@ func (t *text) message(content uint64, tokens int) {
 	t.marks = append(t.marks, Mark{Name: t.name, Tokens: t.tokens})
 }
 
-// fork returns a copy that can be continued by itself.
+// fork returns a copy that can be extended independently.
 func (t text) fork() text {
 	t.names = slices.Clip(t.names)
 	t.marks = slices.Clip(t.marks)
 	return t
 }
 
-// request asks for an answer to what has been written.
+// request returns a request whose prompt is the text so far.
 func (t *text) request(outputTokens int) Request {
 	n, m := len(t.names), len(t.marks)
 	return Request{
@@ -50,7 +51,7 @@ func (t *text) request(outputTokens int) Request {
 	}
 }
 
-// mix makes one name of several, in that order.
+// mix hashes several numbers into one. Their order matters.
 func mix(name uint64, more ...uint64) uint64 {
 	for _, m := range more {
 		name = ring.Mix(name ^ ring.Mix(m))
@@ -58,21 +59,21 @@ func mix(name uint64, more ...uint64) uint64 {
 	return name
 }
 
-// speaker writes the turns of one conversation or agent into a session. Each turn repeats the earlier
-// ones with their answers.
+// speaker generates the turns of one conversation or agent in a session. Each turn repeats the
+// earlier ones with their responses.
 type speaker struct {
 	draw    draw
 	session *Session
 	history text
-	// content names the text that only this speaker writes.
+	// content is the seed of the text that only this speaker writes.
 	content uint64
-	// agent and parent are the names in its session headers, 0 for none.
+	// agent and parent are the IDs in its session headers, 0 for none.
 	agent, parent uint64
 	client        string
 	// last is the index in the session of the request that the next turn waits for, or -1.
 	last  int
 	turns int
-	// maxTokens is the longest context that its engines take.
+	// maxTokens is the longest context that its engines accept.
 	maxTokens int
 }
 
@@ -101,14 +102,14 @@ func (s *speaker) restart(opening text) {
 	s.turns = 0
 }
 
-// spawn returns a sub-agent in the same session, which begins when s has had its last answer.
+// spawn returns a sub-agent in the same session, which begins after the latest response to s.
 func (s *speaker) spawn(opening text) *speaker {
 	child := &speaker{draw: s.draw, session: s.session, history: opening.fork(), content: s.draw.Uint64(), parent: s.agent, last: s.last, maxTokens: s.maxTokens}
 	return child.named()
 }
 
-// turn adds a request that is sent so long after the last answer, with a new message of questionTokens,
-// unless that is 0. A turn that would outgrow what engines take is left out.
+// turn adds a request that is sent think after the last response, with a new message of
+// questionTokens unless that is 0. A turn that would exceed maxTokens is left out.
 func (s *speaker) turn(think time.Duration, questionTokens, answerTokens int) {
 	if s.history.tokens+questionTokens+answerTokens > s.maxTokens {
 		return

@@ -9,68 +9,76 @@ import (
 // Trace is a workload.
 type Trace struct {
 	Name string
-	// Sessions ascend by Start, within each stage.
+	// Sessions are sorted by Start within each stage.
 	Sessions []Session
-	// Lanes is how many sessions go on side by side in a closed loop, in which a session starts when another has ended and Start
-	// says nothing. 0: each session starts at its Start.
+	// Lanes is the number of concurrent sessions in a closed loop, in which a session starts when
+	// another has ended and Start is ignored. With 0, each session starts at its Start.
 	Lanes int
-	// Stages are the places of the sessions that begin a stage, after the first. Each stage waits until every request of the one before
-	// is over and Pause has passed; its sessions' Starts, ascending within it, count from then on. Nil: one stage.
+	// Stages has the index of the first session of each stage but the first. A stage waits until
+	// every request of the previous one has ended and Pause has passed. Its sessions' Starts count
+	// from then on. Nil means one stage.
 	Stages []int
 	Pause  time.Duration
-	// LeftOut counts the requests of a file of agent sessions that were longer than Options.MaxTokens.
+	// LeftOut counts the requests of a file of agent sessions that were longer than
+	// Options.MaxTokens.
 	LeftOut LeftOut
 }
 
 // LeftOut counts requests that a trace lacks.
 type LeftOut struct {
 	Requests, PromptTokens int
-	// Longest is the tokens of the longest prompt with its answer, and Limit the tokens of the
-	// longest that was allowed.
+	// Longest is the length of the longest omitted request, prompt and response together. Limit is
+	// the length that was allowed.
 	Longest, Limit int
 }
 
 const (
 	// UnitTokens is how many tokens one name stands for.
 	UnitTokens = 128
-	// BytesPerToken is how long a token's text is, so that a unit is 512 bytes of a request's canonical bytes.
+	// BytesPerToken is how long a token's text is, so that a unit is 512 bytes of a request's
+	// canonical bytes.
 	BytesPerToken = 4
 )
 
-// Request is one call of a client. What it shares with others is in its names, which callers must not change: requests of a session
-// may share the memory.
+// Request is one request of a client. Its names determine what it shares with other requests.
+// Callers must not modify them, because requests of a session may share the memory.
 type Request struct {
-	// After is the place in the session of the request whose answer this one waits for, always an earlier one. -1: the session's
-	// start.
+	// After is the index in the session of the earlier request whose response this one waits for.
+	// -1 means the session's start.
 	After int
-	// Think is how long from then until it is sent.
+	// Think is the time from that response until the request is sent.
 	Think time.Duration
 	// PromptTokens and OutputTokens are at least 1.
 	PromptTokens int
 	OutputTokens int
-	// MaxOutputTokens is the limit that the client sets on the answer, 0 for none.
+	// MaxOutputTokens is the limit that the client sets on the response, 0 for none.
 	MaxOutputTokens int
-	// Names are of the prompt's complete units, PromptTokens/UnitTokens of them. Names[i] names units 0 to i together.
+	// Names has one name for each of the prompt's PromptTokens/UnitTokens complete units. Names[i]
+	// is a hash of the units 0 to i.
 	Names []uint64
-	// Answer names the units that prompt and answer complete beyond Names, where a later request repeats them. Else it may be nil.
+	// Answer has the names of the further units that the response completes, if a later request
+	// repeats them. Otherwise it may be nil.
 	Answer []uint64
-	// Marks are the ends of the prompt's messages, ascending; the last is the end of the prompt. Nil where the trace doesn't say.
+	// Marks are the ends of the prompt's messages, ascending; the last is the end of the prompt.
+	// Nil where the trace doesn't say.
 	Marks []Mark
-	// FollowUp tells that the request continues an earlier one, that is, has an answer in its prompt.
+	// FollowUp means that the request continues an earlier one, so its prompt contains a response.
 	FollowUp bool
-	// Agent names the agent or sub-agent, as its session headers do, and Parent the agent that started a sub-agent. 0: none.
+	// Agent identifies the agent or sub-agent, as its session headers do, and Parent identifies the
+	// agent that started a sub-agent. 0 means none.
 	Agent, Parent uint64
 	// Client is the kind of client that sends it, in a trace that mixes several. Else it is empty.
 	Client string
 }
 
-// Mark names the first Tokens tokens of a prompt.
+// Mark is the hash of the first Tokens tokens of a prompt, at the end of a message.
 type Mark struct {
 	Name   uint64
 	Tokens int
 }
 
-// Session is requests that belong together: a conversation, an agent with its sub-agents, or one request.
+// Session is a group of related requests: a conversation, an agent with its sub-agents, or one
+// request.
 type Session struct {
 	Start    time.Duration
 	Requests []Request
@@ -85,10 +93,11 @@ func (t *Trace) Requests() int {
 	return n
 }
 
-// maxTime bounds every time in a trace, and speed's inverse times this still fits a Duration.
+// maxTime is the limit for every time in a trace. Even at the lowest Options.Speed, it still fits
+// in a Duration.
 const maxTime = 1e7 * time.Second
 
-// seconds is a time read from a file, which a caller has checked to be in bounds.
+// seconds converts seconds to a duration. The caller must have checked the range.
 func seconds(s float64) time.Duration { return time.Duration(math.Round(s * 1e9)) }
 
 // speedUp divides all times by speed.
@@ -104,14 +113,15 @@ func (t *Trace) speedUp(speed float64) {
 	t.Pause = faster(t.Pause)
 }
 
-// Summary is what a trace asks for, all in all.
+// Summary holds the statistics of a trace.
 type Summary struct {
 	Sessions, Requests, FollowUps int
 
 	Span           time.Duration // until the last session's Start
 	Prompt, Output Sizes
-	// Reuse is the share of prompt tokens in units that have come before: the hit rate of one cache without end, if all requests came
-	// one after the other. Answers count from when a prompt repeats them.
+	// Reuse is the fraction of prompt tokens in units that have occurred before: the hit rate of
+	// one infinite cache, if all requests came one after the other. A response counts as cached
+	// only after a prompt has repeated it.
 	Reuse float64
 	// Units is the number of different units.
 	Units int
@@ -123,7 +133,7 @@ type Sizes struct {
 	P50, P90, Max int
 }
 
-// Stats goes through a whole trace. It holds every name in memory once.
+// Stats computes the Summary of a trace. It holds every distinct name in memory.
 func Stats(t *Trace) Summary {
 	s := Summary{Sessions: len(t.Sessions)}
 	var prompts, outputs []int
@@ -158,7 +168,7 @@ func note(seen map[uint64]struct{}, names []uint64) int {
 	return n
 }
 
-// sizesOf sorts the sizes.
+// sizesOf summarizes the sizes. It sorts them in place.
 func sizesOf(sizes []int) Sizes {
 	if len(sizes) == 0 {
 		return Sizes{}

@@ -30,8 +30,9 @@ func TestStatsCountsWhatAnEndlessCacheWouldHit(t *testing.T) {
 	}
 }
 
-// The figures were computed from the files by other means; the reuse by blocks of 512 and 64 tokens, ours by units of 128. The agent
-// sessions here are 365 of the 710 that have 49,334 requests, mean 122k, median 104k, and .963 reuse.
+// The expected figures were computed independently from the files, with the reuse in blocks of 512
+// and 64 tokens instead of our units of 128. The agent sessions here are 365 of the 710 that have
+// 49,334 requests, mean 122k, median 104k, and .963 reuse.
 func TestStudyPublishedTracesComeOutAsTheyWereMeasured(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	got := Stats(open(t, "testdata/mooncake_conversation.jsonl.gz", Options{}))
@@ -50,7 +51,8 @@ func TestStudyPublishedTracesComeOutAsTheyWereMeasured(t *testing.T) {
 	})
 }
 
-// near compares counts exactly; means, reuse and units, which are rounded or measured by other blocks, to 4 %.
+// near compares counts exactly. It allows 4 % for means, reuse and units, which are rounded or were
+// measured with other block sizes.
 func near(t *testing.T, name string, got, want Summary) {
 	t.Helper()
 	for _, c := range []struct {
@@ -92,7 +94,8 @@ func written(p []piece) *text {
 	return &t
 }
 
-// commonTokens is how far two texts are the same: whole pieces, and of the first that differ what both have of one content.
+// commonTokens returns the length of two texts' common prefix: all equal pieces, plus the shorter
+// length of the first unequal pair if it has the same content.
 func commonTokens(a, b []piece) int {
 	n := 0
 	for i := range min(len(a), len(b)) {
@@ -106,7 +109,7 @@ func commonTokens(a, b []piece) int {
 	return n
 }
 
-func TestTextsHaveTheNamesOfWhatTheyHaveInCommon(t *testing.T) {
+func TestTextsShareNamesExactlyForTheirCommonPrefix(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		start := pieces.Draw(t, "start")
 		a := append(slices.Clone(start), pieces.Draw(t, "a")...)

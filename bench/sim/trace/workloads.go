@@ -12,22 +12,23 @@ import (
 // once, such as a shared document or a batch job.
 type BurstOptions struct {
 	Name string
-	// Background is what goes on meanwhile. Its Seed is the burst's too.
+	// Background is the steady traffic. Its Seed is also the burst's.
 	Background TenantOptions
 
-	// At is when the burst begins; its Requests come uniformly within Over. At 0 all of them come at once, before the first is
-	// answered.
+	// At is when the burst begins. Its Requests arrive uniformly within Over. If Over is 0, all
+	// arrive at once, before the first has a response.
 	At       time.Duration
 	Over     time.Duration
 	Requests int
 
-	// PrefixTokens is what they have in common; QuestionTokens follow, each request's own.
+	// PrefixTokens is the prefix that they share. It is followed by QuestionTokens that are unique
+	// to each request.
 	PrefixTokens   int
 	QuestionTokens int
 	OutputTokens   int
 }
 
-// Burst has each of the burst's requests in a session of its own.
+// Burst generates the workload, with each of the burst's requests in a separate session.
 func Burst(o BurstOptions) *Trace {
 	t := Tenants(o.Background)
 	t.Name = o.Name
@@ -43,36 +44,42 @@ func Burst(o BurstOptions) *Trace {
 	return t
 }
 
-// LadderOptions is a ladder's rung: the same prompts at a given rate. inference-perf calls it shared_prefix.
+// LadderOptions describes one rung of a load ladder: the same prompts at a given rate.
+// inference-perf calls this workload shared_prefix.
 type LadderOptions struct {
 	Name string
 	Seed uint64
 
-	// Rate is of requests a second, Poisson, for Duration.
+	// Rate is in requests per second. They arrive as a Poisson process for Duration.
 	Rate     float64
 	Duration time.Duration
 
-	// Groups is the number of shared prefixes; what all of them hold, next to the fleet's caches, is what the rung is about.
+	// Groups is the number of shared prefixes. Their total size relative to the fleet's caches is
+	// what the workload tests.
 	Groups       int
 	PrefixTokens int
 
-	// Questions is how many prompts a group has. They come round in one shuffled order, so that a question repeats too, each as often
-	// as any. At 0 every question is new and the group is drawn: then only prefixes can hit.
+	// Questions is how many prompts a group has. The prompts cycle in one shuffled order, so each
+	// question repeats equally often. With 0, every question is new and its group is random, so
+	// only prefixes can hit.
 	Questions      int
 	QuestionTokens int
 
 	OutputTokens int
 }
 
-// Two cases that llm-d publishes figures of (llm-d-kv-cache, benchmarking/37-capacity and 73-capacity), named for the share of the
-// fleet's caches that they reckon it takes. Rate and Duration are the caller's: there, 3 to 60 requests a second for 20 to 120 s.
+// These are two cases for which llm-d publishes figures (llm-d-kv-cache, benchmarking/37-capacity
+// and 73-capacity). They are named for the percentage of the fleet's caches that llm-d estimates
+// them to fill. The caller sets Rate and Duration. The published runs have 3 to 60 requests a
+// second for 20 to 120 s.
 var (
-	// Ladder37 was run on four engines of the 70B profile: the prefixes, 83 * 8,000 of 4 * 461,376 tokens, are 36 %; with the questions
-	// it is 49.
+	// Ladder37 was run on four engines of the 70B profile: the prefixes, 83 * 8,000 of 4 * 461,376
+	// tokens, are 36 %; with the questions it is 49.
 	Ladder37 = LadderOptions{
 		Name: "ladder-37", Groups: 83, PrefixTokens: 8000, Questions: 3, QuestionTokens: 1000, OutputTokens: 1000,
 	}
-	// Ladder73 was run on eight engines of the 32B profile: 150 * (6,000 + 5*1,200) of 8 * 307,328 tokens are 73 %.
+	// Ladder73 was run on eight engines of the 32B profile: 150 * (6,000 + 5*1,200) of 8 * 307,328
+	// tokens are 73 %.
 	Ladder73 = LadderOptions{
 		Name: "ladder-73", Groups: 150, PrefixTokens: 6000, Questions: 5, QuestionTokens: 1200, OutputTokens: 1000,
 	}
@@ -86,22 +93,22 @@ var (
 	hotKind      = ring.Key("trace: hot prefix")
 )
 
-// Stage is so many requests a second, for so long.
+// Stage is a request rate per second, and its duration.
 type Stage struct {
 	Rate     float64
 	Duration time.Duration
 }
 
-// stagePause is what passes between two stages: inference-perf's interval where none is configured.
+// stagePause is the time between two stages: inference-perf's default interval.
 const stagePause = time.Second
 
-// The stages of the two cases, the first a warm-up that no figure is of.
+// These are the stages of the two cases. The first stage is a warm-up that no figure covers.
 var (
 	Stages37 = stages(9, 30, 3, 210, 4, 180, 5, 120, 6, 120, 8, 90, 10, 70, 12, 60, 15, 50, 20, 50)
 	Stages73 = stages(15, 50, 3, 20, 10, 20, 15, 20, 20, 38, 22, 34, 25, 30, 30, 25, 35, 21, 40, 38, 43, 36, 46, 33, 49, 30, 52, 29, 55, 27, 57, 26, 60, 25)
 )
 
-// stages are pairs of requests a second and seconds.
+// stages builds stages from pairs of a rate per second and a duration in seconds.
 func stages(pairs ...float64) []Stage {
 	var list []Stage
 	for i := 0; i+1 < len(pairs); i += 2 {
@@ -110,13 +117,15 @@ func stages(pairs ...float64) []Stage {
 	return list
 }
 
-// Climb is a whole ladder as inference-perf climbs it (inference_perf/loadgen/load_generator.py of September 2025, when the two cases
-// were run). A stage sends Rate times Duration requests at times of its own choice, however many of them are under way, and the next
-// begins when the last of them is over: so queues never run from one stage into the next, but caches do. Every stage asks the
-// prompts anew from the first on, in one shuffled order.
+// Climb is a whole ladder as inference-perf runs it (inference_perf/loadgen/load_generator.py of
+// September 2025, when the two cases were run). A stage sends Rate times Duration requests in an
+// open loop, and the next stage begins when the last of them has ended. So queues never carry over
+// into the next stage, but caches do. Every stage sends the prompts again from the first on, in one
+// shuffled order.
 //
-// Its workers hold back at 100 requests each, and one runs on each core of its machine; what was published shows that it never came
-// to that. Stages of 1,500 requests were sent at the rates that they were meant to have, while the first token took 57 s on average.
+// inference-perf has one worker per core, and each stops sending at 100 requests in flight. The
+// published results show that this limit was never reached: stages of 1,500 requests were sent at
+// their intended rates, while the mean TTFT was 57 s.
 func Climb(o LadderOptions, stages []Stage) *Trace {
 	order := seeded(o.Seed, 1).Perm(max(o.Groups, 1) * max(o.Questions, 1))
 	t := &Trace{Name: o.Name, Pause: stagePause}
@@ -131,7 +140,7 @@ func Climb(o LadderOptions, stages []Stage) *Trace {
 	return t
 }
 
-// Ladder has each request in a session of its own.
+// Ladder generates one rung, with each request in a separate session.
 func Ladder(o LadderOptions) *Trace {
 	order := seeded(o.Seed, 1).Perm(max(o.Groups, 1) * max(o.Questions, 1))
 	groups := seeded(o.Seed, 2)
@@ -146,8 +155,8 @@ func Ladder(o LadderOptions) *Trace {
 	return t
 }
 
-// answered is the prompt of that number with an answer that no other request has: engines cache it as they do prompts, though
-// nobody asks for it again.
+// answered returns the request for the prompt with that number, with a unique response. Engines
+// cache that response like a prompt, though no request repeats it.
 func (o LadderOptions) answered(prompt, number uint64) Request {
 	r := o.request(prompt, 0)
 	p := text{name: mix(r.Names[len(r.Names)-1], answerKind, o.Seed, number), tokens: r.PromptTokens}
@@ -156,7 +165,8 @@ func (o LadderOptions) answered(prompt, number uint64) Request {
 	return r
 }
 
-// request is the prompt of that number; question sets apart the requests of one number.
+// request returns the request for the prompt with that number. Different values of question give it
+// different question texts.
 func (o LadderOptions) request(prompt, question uint64) Request {
 	var p text
 	group := prompt % uint64(max(o.Groups, 1))
@@ -166,8 +176,8 @@ func (o LadderOptions) request(prompt, question uint64) Request {
 }
 
 // LongSessionOptions describes agents that all start early and keep working: each has a long
-// context of its own, and sends its next turn soon after an answer. No session starts later, so
-// an engine that joins the fleet gets work only if running sessions move.
+// context of its own, and sends its next turn soon after a response. No session starts later, so an
+// engine that joins the fleet gets work only if running sessions move.
 type LongSessionOptions struct {
 	Name string
 	Seed uint64
@@ -176,11 +186,12 @@ type LongSessionOptions struct {
 	Sessions int
 	Over     time.Duration
 
-	// ContextTokens is the mean length of a first prompt. Lengths are uniform, within a ninth of it.
+	// ContextTokens is the mean length of a first prompt. Lengths are uniform, within a ninth of
+	// it.
 	ContextTokens int
 	// Turns is the mean number of a session's requests, uniform from half of it to 1.5 times it.
 	Turns int
-	// Think is the mean time from an answer to the next turn, exponential.
+	// Think is the mean time from a response to the next turn. It is exponentially distributed.
 	Think time.Duration
 
 	// QuestionTokens and AnswerTokens are what a turn adds, as means of log-normal sizes.
@@ -195,7 +206,7 @@ var BusySessions = LongSessionOptions{
 	Turns: 24, Think: 500 * time.Millisecond, QuestionTokens: 50, AnswerTokens: 300,
 }
 
-// LongSessions has a session for each agent. Sessions share no prefix.
+// LongSessions generates the workload, with a session for each agent. Sessions share no prefix.
 func LongSessions(o LongSessionOptions) *Trace {
 	t := &Trace{Name: o.Name}
 	for i, at := range seeded(o.Seed, 0).filling(max(o.Sessions, 0), o.Over) {
@@ -226,36 +237,41 @@ func (o LongSessionOptions) turns(serial uint64) []Request {
 	return requests
 }
 
-// TenantOptions is conversations of many tenants, each with a system prompt of its own that all its conversations begin with.
+// TenantOptions describes the conversations of many tenants. All conversations of a tenant begin
+// with that tenant's system prompt.
 type TenantOptions struct {
 	Name string
 	Seed uint64
 
-	// Tenants is their number; 0 is 1. With one, all sessions share a prefix and only load tells backends apart. With many, their
-	// prompts don't fit into one cache and must be shared out.
+	// Tenants is their number; 0 means 1. With one, all sessions share a prefix and backends differ
+	// only in load. With many, their prompts don't fit into one cache and must be spread over the
+	// backends.
 	Tenants int
-	// Zipf is how unequal they are: the k-th has a share of 1/k^Zipf. 0 is 1, the usual; near 0 all are equal.
+	// Zipf is the skew of their traffic: the k-th has a share of 1/k^Zipf. 0 means 1, the usual
+	// value. Near 0, all are equal.
 	Zipf float64
 	// SystemTokens is the length of a system prompt.
 	SystemTokens int
 
-	// Rate is of sessions a second, Poisson, for Duration. Sessions that have begun go on to their end.
+	// Rate is in sessions per second. They arrive as a Poisson process for Duration. Sessions that
+	// have begun run to their end.
 	Rate     float64
 	Duration time.Duration
 
-	// Turns is how many requests a session has on average, geometric: it goes on with the same chance after each. 0 is 5.
+	// Turns is the mean number of requests in a session. It is geometrically distributed: a session
+	// continues with the same chance after each request. 0 means 5.
 	Turns float64
-	// Think is how long a client takes from an answer to its next question on average, exponential. The longer, the more is evicted
-	// in between. 0 is 20 s.
+	// Think is the mean time from a response to the client's next question, exponentially
+	// distributed. The longer it is, the more is evicted in between. 0 means 20 s.
 	Think time.Duration
 
-	// QuestionTokens and AnswerTokens are means of log-normal sizes. 0 is 400 and 300.
+	// QuestionTokens and AnswerTokens are means of log-normal sizes. 0 means 400 and 300.
 	QuestionTokens int
 	AnswerTokens   int
 }
 
-// TenantWorkloads are five that differ in what is scarce. The last one is meant for engines with little cache (the 32B profile),
-// the others for eight of the 70B profile.
+// TenantWorkloads are five workloads that differ in which resource is scarce. The last one is meant
+// for engines with little cache (the 32B profile), the others for eight of the 70B profile.
 var TenantWorkloads = []TenantOptions{
 	{Name: "tenants-1", Tenants: 1, SystemTokens: 4000, Rate: 3, Duration: 10 * time.Minute},
 	{Name: "tenants-20", Tenants: 20, SystemTokens: 8000, Rate: 3, Duration: 10 * time.Minute},
@@ -274,7 +290,7 @@ func (o TenantOptions) withDefaults() TenantOptions {
 	return o
 }
 
-// Tenants has a session for each conversation.
+// Tenants generates the workload, with a session for each conversation.
 func Tenants(o TenantOptions) *Trace {
 	o = o.withDefaults()
 	shares := newZipf(o.Tenants, o.Zipf)
@@ -288,7 +304,8 @@ func Tenants(o TenantOptions) *Trace {
 	return t
 }
 
-// conversation ends by chance, or before it outgrows what engines take.
+// conversation generates the requests of one conversation. It ends at random, or before it exceeds
+// the engines' context length.
 func (o TenantOptions) conversation(d draw, serial, tenant uint64) []Request {
 	var p text
 	var requests []Request
