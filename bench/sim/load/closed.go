@@ -10,37 +10,37 @@ import (
 	"time"
 )
 
-// Closed is a closed loop: every client sends its next request as soon as it has the answer to
-// the one before.
+// Closed is a closed loop: every client sends its next request as soon as it has the previous
+// response.
 type Closed struct {
 	// Addrs are the gateways' hosts and ports. Each request goes to one of them at random.
 	Addrs []string
 	// Connections is the number of clients. Each keeps a connection to every gateway.
 	Connections int
 	Requests    Requests
-	// Rate is how many requests all clients together send in a second, evenly, as far as their
-	// answers come in time; 0 is as many as they can.
+	// Rate is the total requests per second, evenly spaced, provided that the responses come in
+	// time. 0 means as fast as possible.
 	Rate float64
-	// Duration ends the loop; requests that are under way are finished.
+	// Duration is when the loop stops sending. Requests in flight are finished.
 	Duration time.Duration
 	// Timeout bounds one request.
 	Timeout time.Duration
 }
 
-// Result is what a loop saw.
+// Result holds the measurements of a loop.
 type Result struct {
 	OK, Failed int64
 	// Limited counts the failed requests that got status 429.
 	Limited int64
 	Elapsed time.Duration
-	// Latency covers the requests that went well.
+	// Latency covers the successful requests.
 	Latency Histogram
 	// Err is the first failure.
 	Err error
 }
 
-// pauseAfterFailure is how long a connection waits after a failure, so that a gateway
-// that refuses everything is not hammered.
+// pauseAfterFailure is how long a connection waits after a failure, so that a gateway that rejects
+// everything is not hammered.
 const pauseAfterFailure = 5 * time.Millisecond
 
 // Run returns when the duration is over, the requests are used up, or ctx ends.
@@ -116,7 +116,7 @@ func (r *Result) send(c *conn, request []byte) {
 	time.Sleep(pauseAfterFailure)
 }
 
-// check makes an error of an answer that isn't 200.
+// check returns err, or an error if the status isn't 200.
 func check(reply Reply, err error) error {
 	if err == nil && reply.Status != 200 {
 		return fmt.Errorf("status %d: %.200s", reply.Status, reply.Body)
@@ -127,7 +127,7 @@ func check(reply Reply, err error) error {
 // Rate is the successful requests per second.
 func (r *Result) Rate() float64 { return float64(r.OK) / r.Elapsed.Seconds() }
 
-// Merge adds what another loop saw at the same time.
+// Merge adds the result of another loop that ran at the same time.
 func (r *Result) Merge(o *Result) {
 	r.OK += o.OK
 	r.Failed += o.Failed

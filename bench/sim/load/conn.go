@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// conn is one client: a keep-alive connection that is made when needed. It
-// belongs to one goroutine.
+// conn is one client: a keep-alive connection that is made when needed. It is not safe for
+// concurrent use.
 type conn struct {
 	addr    string
 	timeout time.Duration
@@ -24,20 +24,20 @@ type conn struct {
 	body    bytes.Buffer
 }
 
-// Reply is an answer. Body is valid until the connection's next use.
+// Reply is a response. Body is valid until the connection's next use.
 type Reply struct {
 	Status int
 	Body   []byte
 }
 
-// errUnanswered means that not a byte of an answer came.
+// errUnanswered means that no byte of a response arrived.
 var errUnanswered = errors.New("no answer")
 
 func newConn(addr string, timeout time.Duration) *conn {
 	return &conn{addr: addr, timeout: timeout, br: bufio.NewReaderSize(nil, 16<<10)}
 }
 
-// do sends one request and reads its answer. If a reused connection gives no answer at all, the
+// do sends one request and reads its response. If a reused connection gives no response at all, the
 // server has closed it while idle, and the request is retried once.
 func (c *conn) do(request []byte) (Reply, error) {
 	reused := c.c != nil
@@ -56,7 +56,7 @@ func (c *conn) try(request []byte) (Reply, error) {
 	return reply, err
 }
 
-// send writes a request and reads the head of its answer.
+// send writes a request and reads the response's status and headers.
 func (c *conn) send(request []byte) (*http.Response, error) {
 	if err := c.open(); err != nil {
 		return nil, err
@@ -119,15 +119,15 @@ func Request(body []byte) []byte {
 	return append(b, body...)
 }
 
-// Once sends one body on a connection of its own; an answer other than 200 is an error.
+// Once sends one body on a new connection. A status other than 200 is an error.
 func Once(addr string, body []byte, timeout time.Duration) error {
 	c := newConn(addr, timeout)
 	defer c.close()
 	return check(c.do(Request(body)))
 }
 
-// Hold sends a request for a stream and returns when the answer has begun. The client then neither
-// reads on nor leaves, until leave is called.
+// Hold sends a streaming request and returns when the response has begun. The client then stays
+// connected without reading, until leave is called.
 func Hold(addr string, body []byte, timeout time.Duration) (leave func(), err error) {
 	c := newConn(addr, timeout)
 	resp, err := c.send(Request(body))

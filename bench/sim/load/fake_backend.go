@@ -16,7 +16,7 @@ import (
 	"time"
 )
 
-// fakeBackend is one of a fleet: a handler and its counts.
+// fakeBackend is one backend of a FakeFleet: a handler and its counters.
 type fakeBackend struct {
 	cfg       FakeConfig
 	index     int
@@ -34,7 +34,7 @@ var bodies = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 
 var streamFlag = []byte(`"stream":true`)
 
-// chat answers one request, or notices that its client has gone.
+// chat serves one request, and counts it as cancelled if its client disconnects.
 func (b *fakeBackend) chat(w http.ResponseWriter, r *http.Request) {
 	b.active.Add(1)
 	defer b.active.Add(-1)
@@ -74,7 +74,7 @@ func (b *fakeBackend) answer(w http.ResponseWriter, r *http.Request, body, usage
 	h := w.Header()
 	h["Content-Type"] = []string{"application/json"}
 	h["Content-Length"] = []string{strconv.Itoa(len(b.answers.whole) + len(usage) + 1)}
-	// One write: the answer fits the server's buffer.
+	// Use one write, since the response fits in the server's buffer.
 	_, err := w.Write(append(append(append(make([]byte, 0, 1536), b.answers.whole...), usage...), '}'))
 	return err == nil
 }
@@ -101,7 +101,7 @@ func (b *fakeBackend) stream(w http.ResponseWriter, r *http.Request, p pace, usa
 	return err == nil
 }
 
-// prefill returns when an answer can begin, and false if its client has left first.
+// prefill waits until a response can begin. It returns false if the client disconnects first.
 func (b *fakeBackend) prefill(ctx context.Context) bool {
 	if Sleep(ctx, b.cfg.delay()) != nil {
 		return false
@@ -110,7 +110,7 @@ func (b *fakeBackend) prefill(ctx context.Context) bool {
 	return b.scheduler.step(ctx, true)
 }
 
-// delay draws how long an answer takes to begin.
+// delay draws how long a response takes to begin.
 func (c *FakeConfig) delay() time.Duration {
 	if c.Spread == 0 {
 		return c.Delay
@@ -118,7 +118,7 @@ func (c *FakeConfig) delay() time.Duration {
 	return c.Delay - c.Spread + rand.N(2*c.Spread)
 }
 
-// embed answers with one vector.
+// embed responds with one vector.
 func (b *fakeBackend) embed(w http.ResponseWriter, r *http.Request) {
 	b.active.Add(1)
 	defer b.active.Add(-1)
@@ -143,8 +143,8 @@ func (b *fakeBackend) models(w http.ResponseWriter, _ *http.Request) {
 	_, _ = w.Write(b.answers.models)
 }
 
-// metrics include the start time, as vLLM's do. It tells a restarted engine from one that was only
-// unreachable.
+// metrics serves the metrics. Like vLLM's, they include the start time, which distinguishes a
+// restarted engine from one that was only unreachable.
 func (b *fakeBackend) metrics(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 	running := b.active.Load()
@@ -162,9 +162,9 @@ func (b *fakeBackend) info(w http.ResponseWriter, _ *http.Request) {
 
 func (b *fakeBackend) healthy(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "ok") }
 
-// answers are the bytes that a backend sends, made once.
+// answers holds the precomputed response bytes of a backend.
 type answers struct {
-	// whole is an unstreamed answer up to its usage.
+	// whole is a non-streaming response up to its usage.
 	whole []byte
 	// chunk is one event of a stream, last the final one up to its usage.
 	chunk, last []byte
@@ -176,7 +176,7 @@ const (
 	sentence    = "The sea lay calm that morning, and no wind moved over it. "
 )
 
-// AnswerText is what every unstreamed answer says, about 700 bytes.
+// AnswerText is the text of every non-streaming response, about 700 bytes.
 var AnswerText = strings.Repeat(sentence, answerWords/10)
 
 func newAnswers(id, model, adapters string) *answers {
@@ -211,10 +211,12 @@ func appendUsage(b []byte, promptTokens, cachedTokens int) []byte {
 // TotalTokens is the usage that a fake backend reports for a body.
 func TotalTokens(body []byte) int { return len(body)/bytesPerToken + 160 }
 
-// ChecksumHeader carries a client's Checksums, against which a fake backend checks what it receives.
+// ChecksumHeader carries a client's Checksums, against which a fake backend checks what it
+// receives.
 const ChecksumHeader = "X-Fake-Checksums"
 
-// checksumBytes is how much of a body one checksum covers, so that a cut upload can be checked too.
+// checksumBytes is how much of a body one checksum covers, so that a truncated upload can be
+// checked too.
 const checksumBytes = 4 << 10
 
 // Checksums returns the value of ChecksumHeader for a body: 8 characters for each 4 KiB.
@@ -226,8 +228,8 @@ func Checksums(body []byte) string {
 	return string(text)
 }
 
-// checkBody reads as much of a body with checksums as arrives, and counts it. Afterwards r.Body has the
-// same bytes and the same error.
+// checkBody verifies a body against its checksums, as far as it arrives, and counts the result.
+// Afterwards r.Body yields the same bytes and the same error.
 func (b *fakeBackend) checkBody(w http.ResponseWriter, r *http.Request) {
 	sent := r.Header.Get(ChecksumHeader)
 	if sent == "" {
@@ -250,36 +252,37 @@ func (b *fakeBackend) checkBody(w http.ResponseWriter, r *http.Request) {
 type Garbage int32
 
 const (
-	// Sound answers as it should.
+	// Sound responds correctly.
 	Sound Garbage = iota
-	// Noise is no HTTP at all.
+	// Noise is not HTTP at all.
 	Noise
 	// Cut is a body that is shorter than its Content-Length.
 	Cut
-	// Failing answers every request with status 500.
+	// Failing responds to every request with status 500.
 	Failing
-	// Nonsense is a well-formed response whose body is nothing that an engine says.
+	// Nonsense is a well-formed HTTP response with a body that no engine would send.
 	Nonsense
-	// EarlyRefusal is a 429 by the headers alone. The body is read afterwards.
+	// EarlyRefusal is a 429 that is sent right after the request's headers. The body is read
+	// afterwards.
 	EarlyRefusal
 	// LateError is a stream with one token and an error event.
 	LateError
 	garbages
 )
 
-// GarbageHeader names the garbage in the responses that have headers, so that a
-// client can tell a backend's fault from a gateway's.
+// GarbageHeader has the kind of garbage in responses that have headers, so that a client can
+// distinguish a backend's fault from a gateway's.
 const GarbageHeader = "X-Fake-Garbage"
 
-// String is the kind's name, as the switch knows it.
+// String returns the kind's name, as POST /fake/garbage accepts it.
 func (g Garbage) String() string {
 	return [...]string{"sound", "noise", "cut", "failing", "nonsense", "early-refusal", "late-error"}[g]
 }
 
-// Garbages are the kinds whose answers no working engine gives.
+// Garbages returns the kinds of response that no working engine sends.
 func Garbages() []Garbage { return []Garbage{Noise, Cut, Failing, Nonsense} }
 
-// setGarbage is the switch: POST /fake/garbage?kind=noise.
+// setGarbage serves POST /fake/garbage?kind=noise.
 func (b *fakeBackend) setGarbage(w http.ResponseWriter, r *http.Request) {
 	kind := r.URL.Query().Get("kind")
 	for g := range garbages {
@@ -311,7 +314,7 @@ func (b *fakeBackend) withGarbage(honest http.HandlerFunc) http.HandlerFunc {
 			noise(w)
 		case Cut:
 			w.Header().Set("Content-Type", "application/json")
-			w.Header().Set("Content-Length", "4096") // net/http cuts the connection when less comes
+			w.Header().Set("Content-Length", "4096") // net/http closes the connection if the body is shorter
 			_, _ = io.WriteString(w, `{"choices":[{"index":0,"mess`)
 		case Failing:
 			http.Error(w, "CUDA error: an illegal memory access was encountered", http.StatusInternalServerError)
@@ -328,10 +331,12 @@ func (b *fakeBackend) withGarbage(honest http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-// lateReadDelay is long enough for a gateway to have another backend's answer, and to reuse its buffer.
+// lateReadDelay is long enough for a gateway to get another backend's response, and to reuse its
+// buffer.
 const lateReadDelay = 500 * time.Millisecond
 
-// refuseEarly answers as a rate limiter in front of an engine may.
+// refuseEarly rejects a request before reading its body, as a rate limiter in front of an engine
+// may.
 func (b *fakeBackend) refuseEarly(w http.ResponseWriter, r *http.Request) {
 	rc := http.NewResponseController(w)
 	_ = rc.EnableFullDuplex()
@@ -344,7 +349,7 @@ func (b *fakeBackend) refuseEarly(w http.ResponseWriter, r *http.Request) {
 	b.checkBody(w, r)
 }
 
-// noise writes what no HTTP client can read, and cuts the connection.
+// noise writes what no HTTP client can read, and closes the connection.
 func noise(w http.ResponseWriter) {
 	c, _, err := http.NewResponseController(w).Hijack()
 	if err != nil {
@@ -356,16 +361,17 @@ func noise(w http.ResponseWriter) {
 
 var markerStart = []byte("[[conv=")
 
-// Marker is the text by which a fake backend knows a turn of a conversation.
-// Several may stand in one body, the last one counts.
+// Marker returns the text by which a fake backend recognizes a turn of a conversation. If a body
+// has several markers, the last one counts.
 func Marker(conversation, turn int) string {
 	return fmt.Sprintf("%s%d turn=%d]]", markerStart, conversation, turn)
 }
 
-// mark is what the markers of a body say.
+// mark is the parsed markers of a body.
 type mark struct {
 	conversation, turn int
-	// first is where the first marker starts: what is before it may be shared.
+	// first is the offset of the first marker. The text before it may be shared with other
+	// conversations.
 	first int
 }
 
@@ -422,10 +428,11 @@ const (
 	PacedChunkDelay = 25 * time.Millisecond
 )
 
-// pacedMarker stands in the prompt, since not every gateway passes on headers and unknown members.
+// pacedMarker is part of the prompt, since not every gateway forwards headers and unknown fields.
 var pacedMarker = []byte("[[paced]]")
 
-// Paced returns a copy of a streamed chat that fake backends answer with a paced stream.
+// Paced returns a copy of a streaming chat, marked so that fake backends respond with a paced
+// stream.
 func Paced(chat []byte) []byte { return prependText(chat, string(pacedMarker)+" ") }
 
 // pace is how a stream is sent.
@@ -434,7 +441,7 @@ type pace struct {
 	delay  time.Duration // between two chunks
 }
 
-// paceOf returns the pace of the answer to a streamed request.
+// paceOf returns the pace of the response to a streaming request.
 func (c *FakeConfig) paceOf(body []byte) pace {
 	if bytes.Contains(body, pacedMarker) {
 		return pace{PacedChunks, PacedChunkDelay}
@@ -442,31 +449,33 @@ func (c *FakeConfig) paceOf(body []byte) pace {
 	return pace{c.Chunks, c.ChunkDelay}
 }
 
-// SchedulerState says whether a fake backend computes. Its health check, model list and metrics answer
-// in every state, as vLLM's do.
+// SchedulerState says whether a fake backend computes. Its health check, model list and metrics
+// respond in every state, as vLLM's do.
 type SchedulerState string
 
 // The states of a scheduler.
 const (
 	// Running computes.
 	Running SchedulerState = "running"
-	// Asleep finishes the answers that have begun, and holds all other requests. Its metrics say so.
+	// Asleep finishes the responses that have begun, and blocks all other requests. Its metrics
+	// show that state.
 	Asleep SchedulerState = "asleep"
 	// Hung computes nothing.
 	Hung SchedulerState = "hung"
 )
 
-// schedulerPoll is the time between two looks of a request at a scheduler that stands still.
+// schedulerPoll is the interval at which a request polls a stopped scheduler.
 const schedulerPoll = 20 * time.Millisecond
 
-// scheduler is what a fake backend has of an engine's scheduler.
+// scheduler is a fake backend's minimal model of an engine's scheduler.
 type scheduler struct {
 	asleep, hung atomic.Bool
 	tokens       atomic.Int64 // one for each step of a request
 	stalled      atomic.Int64 // streams that have had output, and now wait for a hung scheduler
 }
 
-// step returns when the scheduler computes a token of a request, and false if its client has left first.
+// step waits until the scheduler computes a token of a request. It returns false if the client
+// disconnects first.
 func (s *scheduler) step(ctx context.Context, first bool) bool {
 	if !first && s.hung.Load() {
 		s.stalled.Add(1)
@@ -481,7 +490,7 @@ func (s *scheduler) step(ctx context.Context, first bool) bool {
 	return true
 }
 
-// setState is the switch: POST /fake/scheduler?state=hung.
+// setState serves POST /fake/scheduler?state=hung.
 func (s *scheduler) setState(w http.ResponseWriter, r *http.Request) {
 	state := SchedulerState(r.URL.Query().Get("state"))
 	if state != Running && state != Asleep && state != Hung {
@@ -502,7 +511,8 @@ func (s *scheduler) writeMetrics(w io.Writer, model string) {
 		"vllm:engine_sleep_state{sleep_state=\"weights_offloaded\"} %d\n", model, s.tokens.Load(), awake, 1-awake)
 }
 
-// complete answers /v1/completions with one token, which is all that a gateway's test request asks for.
+// complete serves /v1/completions with one token, which is all that a gateway's test request asks
+// for.
 func (b *fakeBackend) complete(w http.ResponseWriter, r *http.Request) {
 	_, _ = io.Copy(io.Discard, http.MaxBytesReader(w, r.Body, b.cfg.MaxBodyBytes))
 	if b.scheduler.step(r.Context(), true) {

@@ -13,7 +13,7 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-func TestCheckBodyFindsForeignBytesInWholeAndCutBodies(t *testing.T) {
+func TestCheckBodyDetectsCorruptionInCompleteAndTruncatedBodies(t *testing.T) {
 	sent := strings.Repeat("a", 20_000)
 	for _, c := range []struct {
 		received string

@@ -26,11 +26,11 @@ type FakeConfig struct {
 	Port int
 	// Backends is how many there are.
 	Backends int
-	// Model is the one base model they serve. Adapters are its LoRA adapters, with spaces between them:
-	// a slice would keep programs from comparing configs.
+	// Model is the one base model they serve. Adapters are its LoRA adapters, separated by spaces.
+	// A slice would make FakeConfig incomparable.
 	Model, Adapters string
-	// Delay is the time until an answer begins, more or less by up to Spread, since
-	// backends that all take the same time get into step.
+	// Delay is the time until a response begins, plus or minus up to Spread. Without a spread,
+	// backends that all take the same time would become synchronized.
 	Delay, Spread time.Duration
 	// Chunks is the number of content events of a stream, ChunkDelay the time
 	// between two of them; 0 sends them back to back.
@@ -38,16 +38,17 @@ type FakeConfig struct {
 	ChunkDelay time.Duration
 	// MaxBodyBytes bounds what is read of a request.
 	MaxBodyBytes int64
-	// Attention is the model's. The backends of a hybrid model tell their cache's layout, and their hits end at checkpoints.
+	// Attention is the model's kind of attention. The backends of a hybrid model report their
+	// cache's layout, and their hits end at checkpoints.
 	Attention engine.Attention
 }
 
-// DefaultFakeConfig is a fleet of four that answers at once.
+// DefaultFakeConfig is a fleet of four that responds at once.
 func DefaultFakeConfig() FakeConfig {
 	return FakeConfig{Host: "127.0.0.1", Backends: 4, Model: "fake", Chunks: 20, MaxBodyBytes: 64 << 20}
 }
 
-// Validate returns all faults at once.
+// Validate returns all errors in the configuration, joined into one.
 func (c FakeConfig) Validate() error {
 	var faults []error
 	if c.Backends < 1 || c.Backends > 4096 {
@@ -80,7 +81,7 @@ type FakeFleet struct {
 	running  sync.WaitGroup
 }
 
-// StartFakes listens.
+// StartFakes starts a fleet of fake backends.
 func StartFakes(cfg FakeConfig) (*FakeFleet, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("configure fake backends: %w", err)
@@ -139,7 +140,7 @@ func (f *FakeFleet) routes(b *fakeBackend) http.Handler {
 // URLs are the base URLs of the backends, in order.
 func (f *FakeFleet) URLs() []string { return f.urls }
 
-// Stats is what the fleet was asked so far.
+// Stats returns the fleet's request statistics so far.
 func (f *FakeFleet) Stats() FakeStats {
 	s := FakeStats{Served: f.log.list()}
 	for _, b := range f.backends {
@@ -153,7 +154,8 @@ func (f *FakeFleet) serveStats(w http.ResponseWriter, _ *http.Request) {
 	_ = json.NewEncoder(w).Encode(f.Stats())
 }
 
-// Close stops the backends one by one. Each has a second to finish its requests, and then its connections are cut.
+// Close stops the backends one by one. Each has a second to finish its requests, and then its
+// connections are closed.
 func (f *FakeFleet) Close() error {
 	var faults []error
 	for _, s := range f.servers {
@@ -174,23 +176,24 @@ func FetchFakeStats(ctx context.Context, baseURL string) (FakeStats, error) {
 	return s, err
 }
 
-// SetGarbage tells the backend at baseURL what to answer from now on.
+// SetGarbage sets the kind of response that the backend at baseURL sends from now on.
 func SetGarbage(ctx context.Context, baseURL string, g Garbage) error {
 	return callFake(ctx, http.MethodPost, baseURL+"/fake/garbage?kind="+g.String(), nil)
 }
 
-// SetScheduler tells the backend at baseURL whether to compute from now on.
+// SetScheduler sets the scheduler state of the backend at baseURL.
 func SetScheduler(ctx context.Context, baseURL string, s SchedulerState) error {
 	return callFake(ctx, http.MethodPost, baseURL+"/fake/scheduler?state="+string(s), nil)
 }
 
-// StalledStreams returns how many streams of the backend at baseURL have had output, and now wait for its hung scheduler.
+// StalledStreams returns how many streams of the backend at baseURL have had output, and now wait
+// for its hung scheduler.
 func StalledStreams(ctx context.Context, baseURL string) (streams int64, err error) {
 	err = callFake(ctx, http.MethodGet, baseURL+"/fake/stalled", &streams)
 	return streams, err
 }
 
-// callFake calls a fake backend's control route, and decodes the JSON answer unless into is nil.
+// callFake calls a fake backend's control route, and decodes the JSON response unless into is nil.
 func callFake(ctx context.Context, method, url string, into any) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -215,7 +218,7 @@ func callFake(ctx context.Context, method, url string, into any) error {
 // maxServed bounds the list of marked requests that a fleet remembers.
 const maxServed = 1 << 18
 
-// FakeStats is what a fleet was asked since it started.
+// FakeStats holds a fleet's request statistics since its start.
 type FakeStats struct {
 	Backends []BackendStats `json:"backends"`
 	// Served lists the marked requests in the order in which they ended.
@@ -234,11 +237,11 @@ func (s FakeStats) Active() (n int64) {
 type BackendStats struct {
 	Requests int64 `json:"requests"`
 	Active   int64 `json:"active"`
-	// Peak is the greatest Active at the end of a request's delay. By then a process that was stopped has
-	// dropped the requests whose clients left meanwhile.
+	// Peak is the highest value of Active, sampled at the end of each request's delay. By then, a
+	// process that was suspended has dropped the requests whose clients left meanwhile.
 	Peak int64 `json:"peak"`
-	// Cancelled counts clients that left before their answer was complete,
-	// Broken those that left before their request was.
+	// Cancelled counts clients that disconnected before their response was complete, and Broken
+	// those that disconnected before their request was.
 	Cancelled int64 `json:"cancelled"`
 	Broken    int64 `json:"broken"`
 	// Checked counts bodies with ChecksumHeader, Corrupt those that differed from it.
@@ -252,7 +255,7 @@ type Served struct {
 	Turn         int  `json:"turn"`
 	Backend      int  `json:"backend"`
 	Cancelled    bool `json:"cancelled"`
-	// Ended is when the answer was complete or the client was seen to be gone.
+	// Ended is when the response was complete or the client was seen to be gone.
 	Ended time.Time `json:"ended"`
 }
 
@@ -260,7 +263,7 @@ type counters struct {
 	requests, active, peak, cancelled, broken, checked, corrupt atomic.Int64
 }
 
-// notePeak raises the peak to the requests of this moment.
+// notePeak updates the peak with the current number of active requests.
 func (c *counters) notePeak() {
 	active := c.active.Load()
 	for peak := c.peak.Load(); active > peak && !c.peak.CompareAndSwap(peak, active); {
@@ -300,14 +303,14 @@ func (b *requestLog) list() []Served {
 	return append([]Served{}, b.served...)
 }
 
-// maxCached bounds the entries of each part of a backend's pretended cache; a
-// part that is full starts anew.
+// maxCached limits the entries of each map of a backend's fake cache. A map that is full is
+// cleared.
 const maxCached = 1 << 16
 
-// bytesPerToken is what a token is taken to be, as in ordinary English chats.
+// bytesPerToken is the assumed length of a token, as in ordinary English chats.
 const bytesPerToken = 4
 
-// cache pretends to be a prefix cache, from whole bodies alone.
+// cache imitates a prefix cache, using only request bodies.
 type cache struct {
 	seed maphash.Seed
 
@@ -328,7 +331,7 @@ func newCache() *cache {
 	}
 }
 
-// admit returns how many bytes of body the cache held, and holds it from now on.
+// admit returns how many bytes of body were cached, and caches it.
 func (c *cache) admit(body []byte, m mark, marked bool) int {
 	if !marked {
 		return c.admitBody(body)

@@ -7,13 +7,16 @@ import (
 	"kvca/bench/sim/engine"
 )
 
-// hybridCacheTokens is the size that such a backend tells. It evicts nothing, so this is more than minutes of a benchmark can fill.
+// hybridCacheTokens is the cache size that a hybrid fake backend reports. It evicts nothing, so
+// this is more than minutes of a benchmark can fill.
 const hybridCacheTokens = 32 << 20
 
-// hybridCache is the layout of a fake backend's cache. The zero value is full attention, of which the metrics tell nothing.
+// hybridCache is the layout of a fake backend's cache. The zero value is full attention, for which
+// the metrics report no layout.
 //
-// Its hits end at a checkpoint. Take blocks of 512 tokens, and a turn of 900 tokens with an answer of 175. With linear attention
-// the next turn hits 1,024 tokens, which is more than that turn had. With sliding windows an answer leaves no checkpoint.
+// Its hits end at a checkpoint. Take blocks of 512 tokens, and a turn of 900 tokens with a response
+// of 175. With linear attention the next turn hits 1,024 tokens, which is more than that turn had.
+// With sliding windows a response leaves no checkpoint.
 type hybridCache struct {
 	attention engine.Attention
 	layout    engine.Layout
@@ -23,7 +26,8 @@ func newHybridCache(a engine.Attention) hybridCache {
 	return hybridCache{attention: a, layout: a.InVLLM(engine.Profile{KVTokens: hybridCacheTokens}, 0)}
 }
 
-// hit returns the cached tokens of a prompt of which earlier prompts had so many. isFollowUp says that an answer comes behind those.
+// hit returns the cached tokens of a prompt that shares heldTokens with earlier prompts. isFollowUp
+// means that a response follows those tokens.
 func (c *hybridCache) hit(promptTokens, heldTokens int, isFollowUp bool) int {
 	if c.attention == engine.FullAttention {
 		return heldTokens

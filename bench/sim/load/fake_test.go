@@ -130,7 +130,7 @@ func TestLeavingClientIsCounted(t *testing.T) {
 	t.Error("the backend did not see that its client left")
 }
 
-func TestGarbageIsWhatTheSwitchSays(t *testing.T) {
+func TestSetGarbageSelectsTheFaultyResponse(t *testing.T) {
 	f := startFakes(t, func(c *FakeConfig) { c.Backends = 1 })
 	url := f.URLs()[0]
 	for _, c := range []struct {

@@ -6,15 +6,15 @@ import (
 	"time"
 )
 
-// Histogram counts durations in buckets whose width grows with them. The zero
-// Histogram is ready; it belongs to one goroutine.
+// Histogram counts durations in buckets whose width grows with them. The zero value is ready for
+// use. It is not safe for concurrent use.
 type Histogram struct {
 	counts [64 * subBuckets]uint32
 	total  int64
 	max    time.Duration
 }
 
-// subBuckets divides each power of two: a quantile is right to 3 %.
+// subBuckets is the number of buckets per power of two, which makes a quantile accurate to 3 %.
 const (
 	subBits    = 5
 	subBuckets = 1 << subBits
@@ -42,8 +42,8 @@ func (h *Histogram) Count() int64 { return h.total }
 // Max is the longest duration.
 func (h *Histogram) Max() time.Duration { return h.max }
 
-// Quantile is the upper edge of the bucket that holds the q-th of all durations,
-// 0 if there are none.
+// Quantile returns the upper edge of the bucket that holds the q-quantile, or 0 if there are no
+// durations.
 func (h *Histogram) Quantile(q float64) time.Duration {
 	want := int64(math.Ceil(q * float64(h.total)))
 	var seen int64

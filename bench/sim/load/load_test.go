@@ -150,8 +150,8 @@ func TestDistinctBodyIsWhatWasSent(t *testing.T) {
 	}
 }
 
-// answering serves connections with the answers in turn, one each, and closes a
-// connection after every second one.
+// answering starts a server that sends the given raw responses in order, one per request, and
+// closes a connection after every second one.
 func answering(t *testing.T, answers ...string) (addr string) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -182,7 +182,7 @@ func answering(t *testing.T, answers ...string) (addr string) {
 	return l.Addr().String()
 }
 
-func TestOnlyWhatHadNoAnswerIsSentAgain(t *testing.T) {
+func TestOnlyARequestWithoutAnyResponseIsResent(t *testing.T) {
 	const whole = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 	for _, c := range []struct {
 		second string
@@ -206,7 +206,7 @@ func TestOnlyWhatHadNoAnswerIsSentAgain(t *testing.T) {
 	}
 }
 
-func TestScriptPlaysEveryTurnAndRepeatsWhatWasSaid(t *testing.T) {
+func TestScriptSendsEveryTurnWithItsHistory(t *testing.T) {
 	bodies := Script{Model: "fake", Conversations: 7, Turns: 4, SystemBytes: 100, Shared: true, UserBytes: 60}.Bodies()
 	if !bytes.HasPrefix(bodies[7], bytes.TrimSuffix(bodies[0], []byte("]}"))) || !json.Valid(bodies[7]) {
 		t.Errorf("%s does not continue %s", bodies[7], bodies[0])
@@ -247,7 +247,7 @@ func TestBackendSeesClientsStayAndLeave(t *testing.T) {
 	}
 }
 
-func TestClosedLoopTellsLimitsFromOtherFailures(t *testing.T) {
+func TestClosedLoopCountsRateLimitsSeparately(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	statuses := []int{200, 429, 502, 429}

@@ -53,14 +53,14 @@ func DistinctBody(model string, n int, k int64, seed uint64) []byte {
 	return body(model, false, []string{message("user", fmt.Sprintf(serialFormat+"%x %s", k, seed, text))})
 }
 
-// FollowUp is what comes after a body: its messages, an answer and a question.
+// FollowUp returns the next turn's body: the given body's messages, a response and a question.
 func FollowUp(body []byte, answer, question string) []byte {
 	more := "," + message("assistant", answer) + "," + message("user", question) + "]}"
 	return append(bytes.TrimSuffix(bytes.Clone(body), []byte("]}")), more...)
 }
 
-// Distinct sends count prompts of about n bytes of which no two are the same.
-// seed tells one run from another: prompts of different seeds differ too.
+// Distinct sends count distinct prompts of about n bytes. Prompts of different seeds differ too, so
+// a seed separates one run from another.
 func Distinct(model string, n int, count int64, seed uint64) Requests {
 	return numbered(DistinctBody(model, n, 0, seed), count)
 }
@@ -70,7 +70,8 @@ func FollowUps(model string, n int, count int64, seed uint64) Requests {
 	return numbered(FollowUp(DistinctBody(model, n, 0, seed), "An answer.", "And then?"), count)
 }
 
-// NewChats sends a chat without end, each time with another start, so that no block is known.
+// NewChats sends a chat endlessly, each time with a different beginning, so that no block is
+// cached.
 func NewChats(chat []byte) Requests {
 	return numbered(prependText(chat, fmt.Sprintf(serialFormat, 0)), math.MaxInt64)
 }
@@ -95,15 +96,15 @@ func numbered(body []byte, count int64) Requests {
 // growingTurns is the length of a growing conversation.
 const growingTurns = 20
 
-// lastGrowing numbers the growing conversations of this process, since fake backends tell them apart
+// lastGrowing numbers the growing conversations of this process, since fake backends identify them
 // by number.
 var lastGrowing atomic.Int64
 
 // Growing sends conversations that grow in 20 turns from half to one and a half times n bytes, or a
 // little more where n is too small for that many messages. Each starts as a new prompt.
 //
-// There is one conversation for each of so many clients, and they are at different turns. The next
-// loop goes on where the last one stopped, so each loop must have exactly that many clients.
+// There is one conversation per client, and they are at different turns. The next loop continues
+// where the last one stopped, so each loop must have exactly that many clients.
 func Growing(model string, n int, stream bool, clients int, seed uint64) Requests {
 	turns := growingBodies(model, n, stream, seed)
 	type conversation struct{ number, turn int }
@@ -144,8 +145,7 @@ what all were when we there can an your which their said if do will each about h
 other into has more her two like him see time could no make than first been its who now people my made over did down only way find
 use may water long little very after words called just where most know harbour morning window letter copper seldom beneath orchard`)
 
-// Text is n bytes of words, the same for the same r, with a line break about
-// every ninth word.
+// Text returns n bytes of words that depend only on r, with a line break about every ninth word.
 func Text(r *rand.Rand, n int) string {
 	var b strings.Builder
 	b.Grow(n + 16)

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// Script describes conversations.
+// Script describes a set of generated conversations.
 type Script struct {
 	Model                string
 	Conversations, Turns int
@@ -19,7 +19,7 @@ type Script struct {
 }
 
 // Bodies returns the first turn of each conversation, then the second of each, and so on. A turn
-// repeats those before it and the fake backends' answers. Send far fewer at a time than there are
+// repeats those before it and the fake backends' responses. Send far fewer at a time than there are
 // conversations, or a turn overtakes the one before it.
 func (s Script) Bodies() [][]byte {
 	bodies := make([][]byte, s.Conversations*s.Turns)
@@ -39,9 +39,9 @@ func (s Script) Bodies() [][]byte {
 	return bodies
 }
 
-// Affinity reads the request log of so many backends. kept is the share of follow-ups that went to
-// the backend of the turn before, and spread the busiest backend's turns over the mean. Both are
-// NaN for an empty log.
+// Affinity evaluates the request log of the given number of backends. kept is the fraction of
+// follow-ups that went to the backend of the previous turn, and spread is the ratio of the busiest
+// backend's turns to the mean. Both are NaN for an empty log.
 func Affinity(served []Served, backends int) (kept, spread float64) {
 	perBackend := make([]float64, backends)
 	last := map[int]int{} // the backend of each conversation

@@ -19,8 +19,8 @@ import (
 	"kvca/internal/timing"
 )
 
-// Session is the plan of one conversation, or of an agent with its sub-agents. It has lengths and no text, so
-// that it can be played many times with fresh words. Playing does not change it.
+// Session is the plan of one conversation, or of an agent with its sub-agents. It has lengths and
+// no text, so that it can be played many times with fresh words. Playing does not change it.
 type Session []Turn
 
 // NoTurn stands for the start of a session, where the index of a turn is expected.
@@ -28,14 +28,17 @@ const NoTurn = -1
 
 // Turn is one request of a session.
 type Turn struct {
-	// After is the earlier turn whose answer this one waits for, or NoTurn. Pause passes after that answer.
+	// After is the earlier turn whose response this one waits for, or NoTurn. Pause is the time
+	// from that response until this turn is sent.
 	After int
 	Pause time.Duration
-	// Earliest is the least time from the start of the session.
+	// Earliest is the minimum time from the start of the session until this turn is sent.
 	Earliest time.Duration
-	// Continues is the earlier turn whose prompt and answer begin this prompt, or NoTurn. This turn waits for it too.
+	// Continues is the earlier turn whose prompt and response begin this prompt, or NoTurn. This
+	// turn waits for it too.
 	Continues int
-	// DroppedShare is the part of that answer, from 0 to 1, that the client does not repeat, such as reasoning.
+	// DroppedShare is the fraction of that response, from 0 to 1, that the client does not repeat,
+	// such as reasoning.
 	DroppedShare float64
 	// System, unless it is empty, and User are the messages that this turn adds.
 	System, User []Piece
@@ -67,21 +70,21 @@ func spell(pieces []Piece, salt uint64) string {
 	return text.String()
 }
 
-// transcript is what was said in one turn. Other turns may read it once done is closed.
+// transcript holds the messages of one turn. Other turns may read it once done is closed.
 type transcript struct {
 	done     chan struct{}
 	earlier  *transcript   // of the turn that it continues, or nil
-	messages []byte        // that the turn added, as JSON, each with a comma behind it
+	messages []byte        // the messages that the turn added, as JSON, each followed by a comma
 	answer   *StreamAnswer // nil if the turn failed or was not sent
 }
 
-// write sets the messages: the earlier answer, and what the turn adds.
+// write sets the messages: the earlier response, and what the turn adds.
 func (t *transcript) write(turn *Turn, salt uint64) {
 	if t.earlier != nil {
 		text := t.earlier.answer.Text
 		text = strings.ToValidUTF8(text[int(turn.DroppedShare*float64(len(text))):], "")
 		if text == "" {
-			text = "OK" // some chat templates refuse an empty message
+			text = "OK" // some chat templates reject an empty message
 		}
 		t.addMessage("assistant", text)
 	}
@@ -110,8 +113,9 @@ func jsonString(text string) []byte {
 	return quoted
 }
 
-// SessionClient plays sessions as streamed chats: a turn waits for the answer before it, and repeats it.
-// It is the client of `kvca demo` and `kvca bench`. Many goroutines may use one.
+// SessionClient sends sessions as streaming chats. A turn waits for the previous response, and
+// repeats it in its prompt. It is the client of `kvca demo` and `kvca bench`, and is safe for
+// concurrent use.
 type SessionClient struct {
 	HTTP *http.Client
 	// URLs are base addresses without /v1. Each turn goes to a random one.
@@ -119,33 +123,34 @@ type SessionClient struct {
 	Model string
 	// Salt chooses the words. Clients with different salts share no prompt.
 	Salt uint64
-	// Members are further members of each body, as JSON, each with a comma behind it.
+	// Members are additional JSON fields for each body, each followed by a comma.
 	Members string
-	// Timeout is after how long without a first token the client leaves and asks again, up to maxAsks times in all. It names that time
-	// as OpenAI's SDKs do. With 0 it names none, and never leaves.
+	// Timeout is how long the client waits for a first token before it disconnects and retries, up
+	// to maxAsks attempts in all. It declares that timeout in a header, as OpenAI's SDKs do. With
+	// 0, it declares none and never times out.
 	Timeout time.Duration
 }
 
 // maxAsks is how often OpenAI's SDKs send a request by default.
 const maxAsks = 3
 
-// errNoFirstToken is for a turn whose client has left at SessionClient.Timeout.
+// errNoFirstToken is the error of a turn that reached SessionClient.Timeout.
 var errNoFirstToken = errors.New("no first token within the client's timeout")
 
-// Outcome is what came of one turn that was sent.
+// Outcome is the result of one turn that was sent.
 type Outcome struct {
-	// Answer is nil if Err is set. Previous is the answer that the turn continued, or nil.
+	// Answer is nil if Err is set. Previous is the response that the turn continued, or nil.
 	Answer, Previous *StreamAnswer
 	Err              error
-	// Elapsed is the time from sending the request to the end of its answer, or to the error.
+	// Elapsed is the time from sending the request to the end of its response, or to the error.
 	Elapsed time.Duration
 	// BodyBytes is the size of the request, and AnswerTokens its max_tokens.
 	BodyBytes, AnswerTokens int
 }
 
-// Play plays a session, and returns when none of its turns is left. No turn is sent once sending has ended, nor
-// after the failure of a turn that it waits for. The end of requests cancels the turns under way. report may be
-// called from several goroutines at once.
+// Play sends a session's turns, and returns when none is left. No turn is sent once the context
+// sending has ended, or after the failure of a turn that it waits for. The end of the context
+// requests cancels the turns in flight. report may be called from several goroutines at once.
 func (c *SessionClient) Play(sending, requests context.Context, s Session, report func(Outcome)) {
 	began := time.Now()
 	transcripts := make([]transcript, len(s))
@@ -212,7 +217,7 @@ func (c *SessionClient) send(ctx context.Context, turn *Turn, t *transcript) Out
 	return o
 }
 
-// askOnce sends a body, and returns errNoFirstToken if it leaves at the timeout.
+// askOnce makes one attempt, and returns errNoFirstToken if it times out.
 func (c *SessionClient) askOnce(ctx context.Context, header http.Header, body []byte) (*StreamAnswer, error) {
 	url := c.URLs[rand.IntN(len(c.URLs))]
 	if c.Timeout == 0 {
@@ -239,13 +244,14 @@ func (c *SessionClient) body(turn *Turn, t *transcript) []byte {
 	return append(body[:len(body)-1], "]}"...)
 }
 
-// headerBackend names the backend that answered; the gateway sets it when its debug headers are on.
+// headerBackend identifies the backend that served a request. The gateway sets it when its debug
+// headers are on.
 const headerBackend = "X-KVCA-Backend"
 
-// Bounds of what a client takes from a gateway.
+// These limit how much a client reads from a gateway.
 const (
 	maxEventBytes  = 1 << 20 // of one line of a stream
-	maxAnswerBytes = 4 << 20 // of an answer's text
+	maxAnswerBytes = 4 << 20 // of a response's text
 	maxErrorBytes  = 300     // of an error's body
 )
 
@@ -256,14 +262,14 @@ type StreamAnswer struct {
 	Prompt, Cached, Output int // tokens
 	// TTFT is the time from sending the request to the first text or reasoning that came back.
 	TTFT time.Duration
-	// HasCached says that the answer's usage had a count of cached tokens.
+	// HasCached says that the response's usage had a count of cached tokens.
 	HasCached bool
 }
 
 // StatusError is a response whose status is not 200.
 type StatusError struct {
 	Status int
-	// Backend is "" unless a gateway named it. Body has the first 300 bytes.
+	// Backend is "" unless a gateway reported it. Body has the first 300 bytes.
 	Backend, Body string
 }
 
@@ -279,7 +285,8 @@ func StreamChat(ctx context.Context, client *http.Client, url string, body []byt
 	return streamChat(ctx, client, url, make(http.Header), body, nil)
 }
 
-// streamChat stops the timer timeout at the first token, unless that is nil.
+// streamChat is StreamChat with headers. If timeout is not nil, it stops that timer at the first
+// token.
 func streamChat(
 	ctx context.Context, client *http.Client, url string, header http.Header, body []byte, timeout *time.Timer,
 ) (*StreamAnswer, error) {
@@ -306,12 +313,12 @@ func streamChat(
 	return &r.answer, nil
 }
 
-// streamReader puts an answer together from its stream.
+// streamReader assembles a response from its stream.
 type streamReader struct {
 	began   time.Time
 	timeout *time.Timer // see streamChat
 	text    strings.Builder
-	counted bool // usage has come
+	counted bool // the usage has arrived
 	answer  StreamAnswer
 }
 
@@ -320,7 +327,7 @@ type streamChunk struct {
 	Choices []struct {
 		Delta struct {
 			Content string `json:"content"`
-			// Engines differ in the name of a reasoning model's thoughts.
+			// Engines differ in the name of the reasoning field.
 			Reasoning        string `json:"reasoning"`
 			ReasoningContent string `json:"reasoning_content"`
 		} `json:"delta"`
@@ -340,8 +347,8 @@ var (
 	errUncounted = errors.New("the stream has no usage")
 )
 
-// read takes events until [DONE], and then the stream's end, so that the
-// connection can be used again.
+// read reads events until [DONE], and then to the stream's end, so that the connection can be
+// reused.
 func (r *streamReader) read(body io.Reader) error {
 	lines := bufio.NewScanner(body)
 	lines.Buffer(make([]byte, 0, 4<<10), maxEventBytes)
@@ -372,7 +379,6 @@ func (r *streamReader) read(body io.Reader) error {
 	return nil
 }
 
-// readEvent reads one event.
 func (r *streamReader) readEvent(data []byte) error {
 	var c streamChunk
 	if err := json.Unmarshal(data, &c); err != nil {

@@ -55,7 +55,7 @@ func TestAnswerIsPutTogetherFromItsStream(t *testing.T) {
 	}
 }
 
-func TestRoleIsNoFirstToken(t *testing.T) {
+func TestRoleChunkIsNotAFirstToken(t *testing.T) {
 	r := streamReader{began: time.Now().Add(-time.Second)}
 	if err := r.read(strings.NewReader(roleEvent + usageEvent + doneEvent)); err != nil || r.answer.TTFT != 0 {
 		t.Errorf("first token after %v, error %v", r.answer.TTFT, err)
@@ -90,10 +90,11 @@ func TestReasoningIsAFirstTokenButNoText(t *testing.T) {
 	}
 }
 
-// lateServer keeps the first requests waiting for good, and answers the next one slowly, with a first token after a second.
+// lateServer never responds to the first requests. It responds to the next one slowly, with a first
+// token after a second.
 type lateServer struct {
 	unanswered int
-	named      []string // the timeout of each request
+	named      []string // the timeout that each request declared
 }
 
 func (s *lateServer) RoundTrip(r *http.Request) (*http.Response, error) {
