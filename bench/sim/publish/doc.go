@@ -1,34 +1,33 @@
-// Package publish is the event sockets of a simulated engine, as vLLM's publisher
-// has them: a PUB that numbers batches from 0, and a ROUTER that replays the last
-// ones.
+// Package publish implements the KV event sockets of a simulated engine, like vLLM's ZeroMQ
+// publisher: a PUB socket that numbers batches from 0, and a ROUTER socket that replays recent
+// batches.
 //
-// # Data
+// # Wire format
 //
-// A batch goes out as [topic, number in 8 bytes big endian, payload]. A replay is
-// asked for as [empty, first number] and answered with [empty, topic, number,
-// payload] for each batch kept, then [empty, empty, ff × 8, empty]; in the older
-// form (Config.OldReplay) the topic is missing from both. A request of another form
-// gets no answer.
+// A batch is sent as [topic, sequence number in 8 bytes big endian, payload]. A replay is requested
+// with [empty, first number]. The reply is [empty, topic, number, payload] for each retained batch,
+// and then [empty, empty, ff × 8, empty]. In the older format (Config.OldReplay), both lack the
+// topic. A request in any other format gets no reply.
 //
-// Faults are armed for the next batches or replays: lost, lost for good, twice,
-// swapped, a replay that breaks off. Restart is what a new engine at the same
-// address looks like.
+// Tests can inject faults into the next batches or replays: a batch that is lost, lost even for
+// replays, duplicated or reordered, and a replay that stops early. Restart simulates a new engine
+// at the same address.
 //
-// # Who owns what
+// # Concurrency
 //
-// New starts a goroutine for each socket, and one or two for each connection; Close
-// ends them all and waits. One mutex guards numbers, ring, faults and the list of
-// subscribers; each subscriber's own guards its queue, and is taken second.
+// New starts a goroutine for each socket, and one or two for each connection. Close ends them all
+// and waits for them. One mutex guards the sequence numbers, the ring buffer, the faults and the
+// list of subscribers. Each subscriber's own mutex guards its queue, and is acquired second.
 //
 // # Bounds
 //
-// The ring (Buffer) and each subscriber's queue (Queue) count batches; a payload
-// is held once, however many hold it. Beyond its queue a subscriber misses batches,
-// as with libzmq. 64 connections a socket; more are closed at once. One replay is
-// sent at a time, others wait.
+// The limits of the ring buffer (Buffer) and of each subscriber's queue (Queue) count batches. A
+// payload is stored only once, however many queues hold it. A subscriber whose queue is full misses
+// batches, as with libzmq. A socket accepts 64 connections, and closes further ones at once. Only
+// one replay is sent at a time, and the others wait.
 //
 // # Encoding
 //
-// [AppendBatch] writes batches of KV cache events as engines do: for simulated
-// engines, and to test what reads them.
+// [AppendBatch] encodes batches of KV cache events as engines do, for simulated engines and for
+// tests of the decoder.
 package publish

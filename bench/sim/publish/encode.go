@@ -6,7 +6,7 @@ import (
 	"kvca/proxy/kvindex/kvevent"
 )
 
-// Batch is what one message says.
+// Batch is the content of one message.
 type Batch struct {
 	Time    float64
 	Rank    int // the data-parallel rank that publishes it
@@ -14,41 +14,42 @@ type Batch struct {
 	Events  []Event
 }
 
-// Event is one change of what an engine holds, as the engine sees it.
+// Event is one change to an engine's cache, as the engine sees it.
 type Event struct {
 	Kind   kvevent.Kind
 	Hashes []uint64
-	// Parent, Tokens and what follows up to Media belong to stored blocks only.
+	// Parent and the following fields up to Media apply only to stored blocks.
 	Parent    uint64
 	HasParent bool
 	Tokens    []uint32
 	BlockSize int
 	LoRA      string
-	// Salt is written where the run has no parent.
+	// Salt is encoded only if the blocks have no parent.
 	Salt  string
 	Media []Media
-	// Medium is empty where the engine names none.
+	// Medium is empty if the engine reports none.
 	Medium string
 	// Group is -1 where the engine has one group and does not number it.
 	Group    int
 	SpecKind string // the group's kind of attention, such as full_attention
-	Window   int    // the group's sliding window in tokens, which only maps tell; 0 for none
+	Window   int    // the group's sliding window in tokens, only in the map forms; 0 for none
 	Remote   bool
-	// Counts are how many copies of each removed hash are left; nil: not told.
+	// Counts has the number of remaining copies of each removed hash, or is nil if they are not
+	// reported.
 	Counts []int
 }
 
-// Media is an item that overlaps a block.
+// Media is a multimodal input that overlaps a block.
 type Media struct {
-	// Block is which of the event's, from 0.
+	// Block is the index of the block within the event.
 	Block int
 	ID    string
-	// Offset is where the item begins in tokens from the block's first, negative
-	// if before.
+	// Offset is where the item begins, in tokens from the block's start. It is negative if the item
+	// begins earlier.
 	Offset int64
 }
 
-// Form is a way of writing events.
+// Form is a wire format for events.
 type Form struct {
 	style style
 	// stored is how many elements a stored event has, as an array.
@@ -69,19 +70,19 @@ const (
 // VLLM is the form of vLLM 0.24 and later: maps.
 func VLLM() Form { return Form{style: asMap} }
 
-// VLLMArray is the form of vLLM up to 0.23, whose stored events have so many elements: 6 up to
-// 0.10.1, 7 up to 0.13, 8 up to 0.16, 9 up to 0.19, 10 up to 0.21, 12 then. Shorter forms omit the
-// remaining fields.
+// VLLMArray is the form of vLLM up to 0.23, whose stored events are arrays with the given number of
+// elements: 6 up to 0.10.1, 7 up to 0.13, 8 up to 0.16, 9 up to 0.19, 10 up to 0.21, and 12 after
+// that. Shorter forms omit the remaining fields.
 func VLLMArray(elements int) Form { return Form{style: asArray, stored: max(6, min(elements, 12))} }
 
-// SGLangMap is the form of SGLang 1.0.1: maps, signed hashes, the salt as a member.
+// SGLangMap is the form of SGLang 1.0.1: maps, signed hashes, the salt as a field.
 func SGLangMap() Form { return Form{style: asSGLangMap, stored: 7} }
 
 // SGLang is the form of earlier releases of SGLang: arrays, signed hashes, the salt in a map.
 func SGLang() Form { return Form{style: asSGLang, stored: 7} }
 
-// Digests is the form with hashes written as whole digests, of which the last 8
-// bytes are the hash.
+// Digests returns the same form with hashes encoded as full digests, whose last 8 bytes are the
+// hash.
 func (f Form) Digests() Form {
 	f.digests = true
 	return f
@@ -158,7 +159,7 @@ func (f Form) appendRemovedMap(dst []byte, e *Event) []byte {
 	return dst
 }
 
-// appendSGLangMap writes the members that SGLang has: no adapter, group or media.
+// appendSGLangMap writes the fields that SGLang has: no adapter, group or media.
 func (f Form) appendSGLangMap(dst []byte, e *Event) []byte {
 	if e.Kind != kvevent.Stored {
 		return f.appendMap(dst, &Event{Kind: e.Kind, Hashes: e.Hashes, Medium: e.Medium, Group: -1})
@@ -190,7 +191,7 @@ func (f Form) appendArray(dst []byte, e *Event) []byte {
 	dst = f.appendParent(f.appendHashes(dst, e.Hashes), e)
 	dst = msgp.AppendInt(appendTokens(dst, e.Tokens), e.BlockSize)
 	if f.style == asSGLang {
-		dst = msgp.AppendNil(dst) // it never says
+		dst = msgp.AppendNil(dst) // SGLang never reports an adapter
 	} else {
 		dst = e.appendLoRAID(dst)
 	}
@@ -344,7 +345,7 @@ func (e *Event) appendExtraKeys(dst []byte) []byte {
 	return dst
 }
 
-// ones counts what is true.
+// ones counts its true arguments.
 func ones(all ...bool) (n uint32) {
 	for _, is := range all {
 		if is {

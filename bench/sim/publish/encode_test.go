@@ -48,7 +48,7 @@ func drawEvent(t *rapid.T) Event {
 	return e
 }
 
-// seen is what is left of an event in a form.
+// seen returns the event as a decoder should see it after encoding in this form.
 func (f Form) seen(e *Event) kvevent.Event {
 	release := f.stored
 	if f.style == asMap {
@@ -91,8 +91,8 @@ func (f Form) seen(e *Event) kvevent.Event {
 	return out
 }
 
-func TestWhatIsWrittenIsRead(t *testing.T) {
-	var d kvevent.Decoder // one for all: nothing of one batch may be seen in the next
+func TestEncodedEventsDecodeToTheSameEvents(t *testing.T) {
+	var d kvevent.Decoder // reused, to check that nothing of one batch leaks into the next
 	forms := []Form{VLLM(), VLLMArray(6), VLLMArray(7), VLLMArray(8), VLLMArray(9), VLLMArray(10), VLLMArray(12), SGLang(), SGLangMap()}
 	rapid.Check(t, func(t *rapid.T) {
 		f := rapid.SampledFrom(forms).Draw(t, "form")
@@ -118,8 +118,8 @@ func TestWhatIsWrittenIsRead(t *testing.T) {
 	})
 }
 
-// What the engines' own encoders write for the same events.
-func TestBytesAreTheEngines(t *testing.T) {
+// The expected bytes are what the engines' own encoders write for the same events.
+func TestBytesMatchTheEnginesOwnEncoders(t *testing.T) {
 	stored := Event{Hashes: []uint64{1}, Tokens: []uint32{10, 11}, BlockSize: 2, Medium: "GPU", SpecKind: "full_attention"}
 	mixed := stored
 	mixed.Salt, mixed.Media = "s", []Media{{ID: "mm", Offset: -3}}

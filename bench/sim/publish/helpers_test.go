@@ -42,7 +42,7 @@ func listenAt(h *simtest.Host, port int) func(context.Context, string, string) (
 	return func(context.Context, string, string) (net.Listener, error) { return h.Listen(port) }
 }
 
-// publisher starts one at the engine.
+// publisher starts a Publisher on the engine's host.
 func (w *world) publisher(c Config) *Publisher {
 	w.t.Helper()
 	c.Dial = dialFrom(w.engine)
@@ -65,12 +65,12 @@ func (w *world) publisher(c Config) *Publisher {
 	return p
 }
 
-// ear is a SUB's Handler: it passes on numbers, and the coming of connections as
-// up, their going as down.
+// ear is the Handler of a SUB socket. It sends each batch's sequence number to heard, and the
+// values up and down when a connection opens and closes.
 type ear struct {
 	t     *testing.T
 	heard chan uint64
-	block chan struct{} // nil, or what a message waits for
+	block chan struct{} // if not nil, each message waits for it
 }
 
 const (
@@ -96,7 +96,7 @@ func (e *ear) Message(_ *zmtp.Conn, frames [][]byte) {
 	e.heard <- seq
 }
 
-// hears takes what comes next and compares it.
+// hears receives the next values and compares them with want.
 func (e *ear) hears(want ...uint64) {
 	e.t.Helper()
 	for i, w := range want {
@@ -111,7 +111,7 @@ func (e *ear) hears(want ...uint64) {
 	}
 }
 
-// silence fails where anything else was heard.
+// silence fails the test if anything else was received.
 func (e *ear) silence() {
 	e.t.Helper()
 	synctest.Wait()
@@ -139,14 +139,14 @@ func listen(t *testing.T, c zmtp.Config, e *ear) {
 
 func payload(i int) []byte { return fmt.Appendf(nil, "batch %d", i) }
 
-// publish sends batches numbered from first up to, without, end.
+// publish sends the batches numbered [first, end).
 func publish(p *Publisher, first, end int) {
 	for i := first; i < end; i++ {
 		p.Publish(payload(i))
 	}
 }
 
-// dealer opens one for replays.
+// dealer opens a DEALER socket for replay requests.
 func (w *world) dealer(p *Publisher) *zmtp.Conn {
 	w.t.Helper()
 	c := zmtp.Config{Endpoint: p.ReplayEndpoint(), Dial: dialFrom(w.gateway)}

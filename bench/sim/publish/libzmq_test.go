@@ -14,8 +14,8 @@ import (
 	"kvca/proxy/kvindex/zmtp"
 )
 
-// subscribe is a SUB of the real library. Arguments: bind or connect, endpoint,
-// PING interval in ms (0: none). It prints what it hears.
+// subscribe is a Python script with a SUB socket of the real libzmq. Its arguments are bind or
+// connect, the endpoint, and the PING interval in ms (0 for none). It prints what it receives.
 const subscribe = `
 import sys, zmq
 how, endpoint, ivl = sys.argv[1], sys.argv[2], int(sys.argv[3])
@@ -125,7 +125,8 @@ func TestLibzmqHasItsHeartbeatsAnswered(t *testing.T) {
 	}
 }
 
-// askFromTwo is a DEALER of the real library that asks for a replay.
+// askFromTwo is a Python script with a DEALER socket of the real libzmq. It requests a replay from
+// batch 2 on.
 const askFromTwo = `
 import sys, zmq
 s = zmq.Context().socket(zmq.DEALER)
@@ -151,7 +152,7 @@ func TestLibzmqGetsItsReplay(t *testing.T) {
 	}
 }
 
-func TestAddressInUseIsTold(t *testing.T) {
+func TestAddressInUseIsAnError(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

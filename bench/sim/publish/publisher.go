@@ -23,7 +23,7 @@ type Publisher struct {
 	replaying   chan struct{} // holds one token while a replay is sent
 
 	mu          sync.Mutex
-	life        context.Context    // of the connections: until Restart or Close
+	life        context.Context    // the connections' context, which ends at Restart or Close
 	cut         context.CancelFunc // ends life
 	next        uint64
 	ring        ring
@@ -39,8 +39,8 @@ type batch struct {
 	payload []byte
 }
 
-// New opens the sockets. Where the PUB connects, it does so until Close, whether
-// or not anyone listens.
+// New opens the sockets. If the PUB socket connects instead of binding, it keeps retrying until
+// Close, whether or not anyone listens.
 func New(c Config) (*Publisher, error) {
 	if err := c.Validate(); err != nil {
 		return nil, err
@@ -116,7 +116,7 @@ func (p *Publisher) Publish(payload []byte) {
 	}
 }
 
-// send queues a batch for all whose topics match. mu is held.
+// send queues a batch for all subscribers whose topics match. The caller holds mu.
 func (p *Publisher) send(b batch) {
 	for s := range p.subscribers {
 		if !s.offer(b, p.c.Topic, p.c.Queue) {
@@ -133,8 +133,8 @@ func (p *Publisher) Fault(kind Fault, n int) error {
 	return p.faults.arm(kind, n)
 }
 
-// Restart makes this a new engine at the same address: connections are cut,
-// numbers begin at 0, nothing can be replayed, no fault is armed.
+// Restart simulates a new engine at the same address: it closes all connections, resets the
+// sequence numbers to 0, empties the replay buffer and clears all faults.
 func (p *Publisher) Restart() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -164,8 +164,8 @@ func (p *Publisher) Dropped() uint64 {
 	return p.lost
 }
 
-// Endpoint is where subscribers connect to; where the PUB connects, it is the
-// configured one.
+// Endpoint returns the address that subscribers connect to. If the PUB socket connects instead of
+// binding, it returns the configured endpoint.
 func (p *Publisher) Endpoint() string {
 	if p.pub == nil {
 		return p.c.Endpoint
@@ -173,7 +173,7 @@ func (p *Publisher) Endpoint() string {
 	return endpointOf(p.pub)
 }
 
-// ReplayEndpoint is where replays are asked for; empty where there are none.
+// ReplayEndpoint returns the address for replay requests, or "" if replay is off.
 func (p *Publisher) ReplayEndpoint() string {
 	if p.router == nil {
 		return ""
@@ -181,7 +181,7 @@ func (p *Publisher) ReplayEndpoint() string {
 	return endpointOf(p.router)
 }
 
-// endpointOf names a listener so that it can be connected to from this host.
+// endpointOf returns the endpoint at which this host can connect to a listener.
 func endpointOf(l net.Listener) string {
 	switch addr := l.Addr().(type) {
 	case *net.UnixAddr:
@@ -194,7 +194,7 @@ func endpointOf(l net.Listener) string {
 	return "tcp://" + l.Addr().String()
 }
 
-// Close ends the sockets; what is queued is lost. It may be called again.
+// Close closes the sockets, and drops queued batches. It may be called again.
 func (p *Publisher) Close() error {
 	p.stop()
 	p.mu.Lock()
@@ -215,8 +215,8 @@ func (p *Publisher) Close() error {
 // Config describes an engine's event sockets. A zero value of a field means its
 // default.
 type Config struct {
-	// Endpoint is the PUB's. By vLLM's rule it is bound where it holds * or ::, or
-	// is ipc://; any other is connected to. Port 0 or * takes a free one.
+	// Endpoint is the PUB socket's endpoint. As in vLLM, it is bound if it contains * or ::, or is
+	// ipc://, and otherwise connected to. Port 0 or * picks a free port.
 	Endpoint string
 
 	// Bind binds the PUB whatever the endpoint looks like.
@@ -234,12 +234,11 @@ type Config struct {
 	// Queue is how many batches may wait for one subscriber. Default 100,000.
 	Queue int
 
-	// OldReplay answers replays without the topic, as vLLM did until v0.25 and
-	// SGLang does.
+	// OldReplay omits the topic from replays, as vLLM did until v0.25 and SGLang does.
 	OldReplay bool
 
-	// Dial and Listen make the connections. Default: TCP and Unix sockets. Tests in
-	// memory put theirs here.
+	// Dial and Listen make the connections. Default: TCP and Unix sockets. Tests can substitute an
+	// in-memory network.
 	Dial   func(ctx context.Context, network, address string) (net.Conn, error)
 	Listen func(ctx context.Context, network, address string) (net.Listener, error)
 }
@@ -264,7 +263,7 @@ func (c Config) binds() bool {
 		strings.HasPrefix(c.Endpoint, "ipc://")
 }
 
-// Validate reports every fault of the configuration at once.
+// Validate returns all errors in the configuration, joined into one.
 func (c Config) Validate() error {
 	var faults []error
 	_, _, err := zmtp.Address(c.Endpoint, c.binds())

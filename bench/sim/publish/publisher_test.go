@@ -41,7 +41,7 @@ func TestSubscribersHearWhatIsPublishedInEitherDirection(t *testing.T) {
 	t.Run("publisher connects", func(t *testing.T) {
 		bubble(t, func(t *testing.T, w *world) {
 			p := w.publisher(Config{Endpoint: "tcp://gateway:5557", Topic: topic})
-			time.Sleep(time.Minute) // an engine may be up long before who listens
+			time.Sleep(time.Minute) // an engine may start long before its subscriber
 			e := &ear{}
 			listen(t, zmtp.Config{Endpoint: endpoint, Bind: true, Listen: listenAt(w.gateway, 5557)}, e)
 			e.hears(up)
@@ -106,7 +106,7 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-func TestUnknownFaultsAreRefused(t *testing.T) {
+func TestUnknownFaultsAreRejected(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		p := w.publisher(Config{Endpoint: endpoint})
 		for kind, n := range map[Fault]int{"melted": 1, Lost: 0, Hole: -1, Twice: maxArmed + 1} {
@@ -117,7 +117,7 @@ func TestUnknownFaultsAreRefused(t *testing.T) {
 	})
 }
 
-func TestRestartBeginsAnew(t *testing.T) {
+func TestRestartResetsAllState(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		p := w.publisher(Config{Endpoint: endpoint, Replay: replays, Topic: topic})
 		e := &ear{}
@@ -130,7 +130,7 @@ func TestRestartBeginsAnew(t *testing.T) {
 		if err := p.Fault(Swapped, 1); err != nil {
 			t.Fatal(err)
 		}
-		publish(p, 3, 4) // held for a partner that must not come from the next life
+		publish(p, 3, 4) // held back for a swap, which must not survive the restart
 		p.Restart()
 		if _, err := d.Receive(); err == nil {
 			t.Error("a replay's connection outlived the restart: want it cut")
@@ -186,7 +186,7 @@ func TestReplayOfTheOldForm(t *testing.T) {
 	})
 }
 
-func TestRequestsOfAnotherFormGetNoAnswer(t *testing.T) {
+func TestMalformedReplayRequestsGetNoReply(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		p := w.publisher(Config{Endpoint: endpoint, Replay: replays, Topic: topic})
 		publish(p, 0, 1)
@@ -229,8 +229,8 @@ func TestShortReplayBreaksOff(t *testing.T) {
 	})
 }
 
-// As in vLLM, whose publisher has one thread: a client that doesn't read its
-// replay keeps others waiting, until it is cut off.
+// As in vLLM, whose publisher has one thread, a client that doesn't read its replay keeps others
+// waiting until it is disconnected.
 func TestOneReplayIsSentAtATime(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		p := w.publisher(Config{Endpoint: endpoint, Replay: replays, Topic: topic})
@@ -256,7 +256,7 @@ func TestSlowSubscriberMissesBatchesAndGoesOn(t *testing.T) {
 		listen(t, w.subscriber(p), e)
 		e.hears(up)
 		synctest.Wait()
-		const batches = 20_000 // more than the sockets between hold
+		const batches = 20_000 // more than the socket buffers hold
 		for i := range batches {
 			publish(p, i, i+1)
 			if i%5 == 0 {
@@ -280,13 +280,13 @@ func TestSlowSubscriberMissesBatchesAndGoesOn(t *testing.T) {
 	})
 }
 
-func TestBoundByTheRuleOfTheEngine(t *testing.T) {
+func TestEndpointIsBoundOrConnectedByVLLMsRule(t *testing.T) {
 	cases := map[string]bool{
 		"tcp://*:5557":         true,
 		"tcp://[::]:5557":      true,
 		"tcp://::1:5557":       true,
 		"ipc:///run/kv":        true,
-		"tcp://0.0.0.0:5557":   false, // to nobody, as many have found out
+		"tcp://0.0.0.0:5557":   false, // vLLM connects to it, a common misconfiguration
 		"tcp://127.0.0.1:5557": false,
 		"tcp://gateway:5557":   false,
 	}

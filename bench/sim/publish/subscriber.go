@@ -14,14 +14,14 @@ import (
 
 // subscriber is one connection of the PUB.
 type subscriber struct {
-	wake chan struct{} // holds one token where the queue has grown
+	wake chan struct{} // has a token if the queue has grown
 
 	mu     sync.Mutex
-	topics map[string]int // prefix: how often it was subscribed to
+	topics map[string]int // the number of subscriptions per prefix
 	queue  []batch
 }
 
-const maxTopics = 64 // prefixes of one subscriber; more are not taken
+const maxTopics = 64 // prefixes of one subscriber; further ones are ignored
 
 // serveSubscriber sends what is published, and reads subscriptions meanwhile, until
 // the connection or life ends.
@@ -62,7 +62,7 @@ func (p *Publisher) enlist(life context.Context, s *subscriber) bool {
 	return true
 }
 
-// subscribe does what a subscription asks for; anything else is ignored.
+// subscribe applies a subscribe or unsubscribe message, and ignores any other.
 func (s *subscriber) subscribe(frames [][]byte) {
 	if len(frames) != 1 || len(frames[0]) == 0 {
 		return
@@ -96,7 +96,7 @@ func (s *subscriber) matches(topic string) bool {
 	return false
 }
 
-// offer queues a batch where its topic matches; false: it did not fit.
+// offer queues a batch if its topic matches. It returns false if the queue is full.
 func (s *subscriber) offer(b batch, topic string, bound int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -147,7 +147,7 @@ func (s *subscriber) pop() (batch, bool) {
 
 const (
 	maxConns = 64
-	// libzmq's own pause before it connects again.
+	// reconnectPause is libzmq's default reconnect interval.
 	reconnectPause = 100 * time.Millisecond
 	// A subscriber that doesn't read loses batches long before it loses the connection, as with
 	// libzmq; replay clients get zmtp's default.
@@ -229,17 +229,17 @@ func sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// endOfReplay stands in a replay's end where other replies have their number.
+// endOfReplay replaces the sequence number in the message that ends a replay.
 var endOfReplay = bytes.Repeat([]byte{0xff}, 8)
 
-// serveReplays answers one client's requests until the connection or life ends.
+// serveReplays serves one client's requests until the connection or life ends.
 func (p *Publisher) serveReplays(life context.Context, conn *zmtp.Conn) {
 	for {
 		request, err := conn.Receive()
 		if err != nil {
 			return
 		}
-		// What a ROUTER's user sees is the client's name and these two frames.
+		// In vLLM, the ROUTER socket delivers the client's identity followed by these two frames.
 		if len(request) != 2 || len(request[0]) != 0 || len(request[1]) != 8 {
 			continue
 		}
@@ -257,10 +257,10 @@ func (p *Publisher) serveReplays(life context.Context, conn *zmtp.Conn) {
 	}
 }
 
-// replay sends what is kept from start on.
+// replay sends the retained batches from start on.
 func (p *Publisher) replay(life context.Context, conn *zmtp.Conn, start uint64) error {
 	p.mu.Lock()
-	if life.Err() != nil { // the ring is another engine's
+	if life.Err() != nil { // after a restart, the ring has the new engine's batches
 		p.mu.Unlock()
 		return life.Err()
 	}
@@ -292,7 +292,7 @@ func (p *Publisher) reply(conn *zmtp.Conn, topic, number, payload []byte) error 
 type ring struct {
 	bound   int
 	batches []batch
-	oldest  int // once bound are kept
+	oldest  int // the index of the oldest batch, once the ring is full
 }
 
 func (r *ring) push(b batch) {

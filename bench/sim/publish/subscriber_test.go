@@ -13,7 +13,7 @@ import (
 	"kvca/proxy/kvindex/zmtp"
 )
 
-// The same over the kernel's sockets as the other tests have in memory.
+// The other tests use an in-memory network. This one repeats the basics on real sockets.
 func TestRealSocketsCarryBatchesAndReplays(t *testing.T) {
 	longtest.SkipIfShort(t)
 	endpoints := map[string]struct{ endpoint, replay string }{
@@ -44,7 +44,7 @@ func TestRealSocketsCarryBatchesAndReplays(t *testing.T) {
 	}
 }
 
-// last is a Handler that tells when a number was reached.
+// last is a Handler that signals when a sequence number has arrived.
 type last struct {
 	number  uint64
 	reached chan struct{}
