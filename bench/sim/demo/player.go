@@ -11,11 +11,11 @@ import (
 	"kvca/internal/timing"
 )
 
-// Player holds a script's conversations with one gateway of one or more nodes: in
-// each session one after another, all sessions side by side.
+// Player sends a script's conversations to one gateway of one or more nodes. All sessions run
+// concurrently, and each has one conversation after another.
 type Player struct {
-	// URLs are where the gateway's nodes take requests; each turn goes to one of
-	// them at random. They have their debug headers on.
+	// URLs are the addresses of the gateway's nodes. Each turn goes to a random one. The nodes must
+	// have their debug headers on.
 	URLs   []string
 	Script Script
 	// Sessions is how many conversations there are at a time.
@@ -29,11 +29,11 @@ type Player struct {
 // Bounds of a player's waits.
 const (
 	turnLimit = time.Minute     // of one turn, from its request to its last byte
-	endGrace  = 5 * time.Second // for turns that are under way when the player is to end
+	endGrace  = 5 * time.Second // for turns that are in flight when the player stops
 )
 
-// Run plays until ctx ends, lets turns that are under way end within a few
-// seconds, and returns when nothing is left. What has to be cut is not counted.
+// Run sends conversations until ctx ends, and then gives the turns in flight a few seconds to
+// finish. Turns that have to be cancelled are not counted.
 func (p *Player) Run(ctx context.Context) {
 	transport := &http.Transport{MaxIdleConns: p.Sessions, MaxIdleConnsPerHost: p.Sessions, IdleConnTimeout: turnLimit}
 	defer transport.CloseIdleConnections()
@@ -52,8 +52,8 @@ func (p *Player) Run(ctx context.Context) {
 	watch.Wait()
 }
 
-// cutLate cuts turns that go on for too long after ctx has ended. It returns when
-// they are cut, by itself or by others.
+// cutLate cancels the turns that are still running endGrace after ctx has ended. It returns once
+// turns has been cancelled, whether by itself or by another caller.
 func cutLate(ctx, turns context.Context, cut context.CancelFunc) {
 	select {
 	case <-ctx.Done():
@@ -64,8 +64,8 @@ func cutLate(ctx, turns context.Context, cut context.CancelFunc) {
 	cut()
 }
 
-// session holds one conversation after another. It starts somewhere within the
-// first pause, so that sessions don't go in step.
+// session runs one conversation after another. It starts somewhere within the first pause, so that
+// sessions are not synchronized.
 func (p *Player) session(ctx, turns context.Context, id int) {
 	longest := time.Duration(p.Script.ThinkMillis.Max) * time.Millisecond
 	if !timing.Sleep(ctx, longest*time.Duration(id)/time.Duration(p.Sessions)) {
@@ -98,12 +98,11 @@ type Span struct{ Min, Max int }
 
 func (s Span) draw(r *rand.Rand) int { return s.Min + r.IntN(s.Max-s.Min+1) }
 
-// Script says what conversations are like. It is a value: two players may have
-// the same.
+// Script describes the conversations. It is a plain value, so two players may share one.
 type Script struct {
 	// Model is what requests ask for.
 	Model string
-	// Seed changes everything that is said.
+	// Seed determines all text.
 	Seed uint64
 
 	// Tenants is how many system prompts there are; each conversation has one.
@@ -115,19 +114,16 @@ type Script struct {
 	Turns Span
 	// QuestionBytes is the length of a question.
 	QuestionBytes Span
-	// DocumentEvery is how many conversations there are for one that begins with
-	// a document; 0 for none.
+	// DocumentEvery makes one in this many conversations begin with a document. 0 means none.
 	DocumentEvery int
 	// DocumentBytes is the length of a document.
 	DocumentBytes Span
-	// ThinkMillis is how long a user reads and types before the next question. No
-	// turn follows at once, so that a gateway that answers in no time is not sent
-	// an endless loop.
+	// ThinkMillis is how long a user reads and types before the next question. No turn follows at
+	// once, so that a gateway that responds instantly does not cause a busy loop.
 	ThinkMillis Span
 }
 
-// DefaultScript is what the demo says unless told otherwise: chats of a few
-// turns, half of them about a document.
+// DefaultScript returns the demo's default: chats of a few turns, half of them about a document.
 func DefaultScript(model string, seed uint64) Script {
 	return Script{
 		Model: model, Seed: seed,

@@ -16,7 +16,7 @@ import (
 	"kvca/cmd/kvca/test/simtest"
 )
 
-// play plays against a handler, which ends the play itself.
+// play runs a Player against a handler, which must end the run by calling stop.
 func play(t *testing.T, sessions int, handler func(stop func(), w http.ResponseWriter, r *http.Request)) *Snapshot {
 	t.Helper()
 	ctx, stop := context.WithTimeout(context.Background(), 20*time.Second)
@@ -139,7 +139,8 @@ func small() Script {
 	return s
 }
 
-// hold is a whole conversation in which every question gets the same answer.
+// hold runs a whole conversation in which every question gets the same response, and returns its
+// request bodies.
 func hold(s Script, session, n int) [][]byte {
 	s.ThinkMillis = Span{}
 	var asked bodyRecorder
@@ -158,7 +159,7 @@ func (b *bodyRecorder) RoundTrip(r *http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(stream))}, err
 }
 
-func TestSameSeedSaysTheSame(t *testing.T) {
+func TestSameSeedGivesTheSameRequests(t *testing.T) {
 	s := small()
 	first, again := hold(s, 3, 1), hold(s, 3, 1)
 	if len(first) != 3 {
@@ -178,7 +179,7 @@ func TestSameSeedSaysTheSame(t *testing.T) {
 	}
 }
 
-func TestFollowUpRepeatsAllBefore(t *testing.T) {
+func TestFollowUpRepeatsTheWholeHistory(t *testing.T) {
 	asked := hold(small(), 0, 0)
 	for i, body := range asked {
 		var request struct {

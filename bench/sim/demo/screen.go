@@ -12,21 +12,21 @@ import (
 	"time"
 )
 
-// Screen shows one picture after another. It may be used from any goroutine.
+// Screen shows one picture (a frame of text) after another. It is safe for concurrent use.
 type Screen struct {
-	// Lost is called with the first error of writing, if it is set: the terminal is
-	// gone, or the reader of a pipe. It must be set before the first picture.
+	// Lost, if set, is called with the first write error, which means that the terminal or the
+	// reader of a pipe is gone. It must be set before the first picture.
 	Lost func(error)
 
 	mu    sync.Mutex
 	out   io.Writer
 	live  bool
-	lines int // of the picture that the cursor stands below
+	lines int // the height of the picture above the cursor
 	lost  bool
 }
 
-// Terminal controls. Long lines are cut, not wrapped, while the picture is drawn:
-// its height in lines must be known to draw the next one over it.
+// Terminal controls. Long lines are truncated, not wrapped, while the picture is drawn, because its
+// height in lines must be known to draw the next one over it.
 const (
 	noWrap    = "\x1b[?7l"
 	wrap      = "\x1b[?7h"
@@ -34,11 +34,11 @@ const (
 	cursorUp  = "\x1b[%dA"
 )
 
-// NewScreen is a screen on out: a live one is a terminal, where each picture
-// takes the place of the one before.
+// NewScreen returns a screen that writes to out. If live is set, out is a terminal, and each
+// picture replaces the previous one.
 func NewScreen(out io.Writer, live bool) *Screen { return &Screen{out: out, live: live} }
 
-// Draw shows a picture, whose lines all end.
+// Draw shows a picture. Each of its lines must end with a newline.
 func (s *Screen) Draw(picture string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -46,13 +46,13 @@ func (s *Screen) Draw(picture string) {
 		s.put(picture + "\n")
 		return
 	}
-	// One write: a terminal then shows no half of it.
+	// Use a single write, so that the terminal never shows half a picture.
 	s.put(s.erase() + noWrap + picture + wrap)
 	s.lines = strings.Count(picture, "\n")
 }
 
-// Write puts text where the picture is; the next one comes below it. Text that
-// doesn't end its last line gets its end.
+// Write replaces the picture with text, and the next picture is drawn below it. A missing final
+// newline is added.
 func (s *Screen) Write(text []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -63,7 +63,7 @@ func (s *Screen) Write(text []byte) (int, error) {
 	return len(text), s.put(s.erase() + string(text) + end)
 }
 
-// put writes, and tells of the first time that it can't. The caller holds mu.
+// put writes text, and reports the first error to Lost. The caller holds mu.
 func (s *Screen) put(text string) error {
 	_, err := io.WriteString(s.out, text)
 	if err != nil && !s.lost {
@@ -75,8 +75,8 @@ func (s *Screen) put(text string) error {
 	return err
 }
 
-// erase takes the picture off; the next one starts where it was. The caller
-// holds mu.
+// erase returns the control sequence that removes the picture, so that the next one starts where it
+// was. The caller holds mu.
 func (s *Screen) erase() string {
 	if s.lines == 0 {
 		return ""
@@ -86,7 +86,7 @@ func (s *Screen) erase() string {
 	return up + eraseDown
 }
 
-// Live is whether pictures take each other's place.
+// Live reports whether each picture replaces the previous one.
 func (s *Screen) Live() bool { return s.live }
 
 // Row is one gateway of a table.
@@ -99,7 +99,7 @@ const header = "" +
 	"                     follow-ups  tokens  latency ms      TTFT ms\n" +
 	"               req/s       kept  cached  mean   p90   mean   p90 requests errors\n"
 
-// Table shows gateways beside each other, in lines of at most 80 columns.
+// Table formats the results of several gateways, in lines of at most 80 columns.
 func Table(rows []Row) string {
 	if len(rows) == 0 {
 		return ""
@@ -126,7 +126,7 @@ func line(b *strings.Builder, name string, c *Counts, span time.Duration) {
 		millis(c.MeanTTFT(), c.Requests), millis(c.P90TTFT(), c.Requests), c.Requests, c.Errors)
 }
 
-// percent is a dash where there is nothing to have a share of.
+// percent formats a share, or returns a dash if its denominator is 0.
 func percent(share float64, of int64) string {
 	if of == 0 {
 		return "-"

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// counts are of requests that had half of 100 tokens cached, all but one of which
-// were follow-ups. An answer takes four times as long as its first token.
+// counts returns the counts for requests with half of their 100 tokens cached, all but one of them
+// follow-ups. Each latency is four times the TTFT.
 func counts(requests int64, ttft time.Duration) (c Counts) {
 	for i := range requests {
 		c.add(&Result{FollowUp: i > 0, Kept: i%2 == 0, Prompt: 100, Cached: 50, TTFT: ttft, AnswerTime: 4 * ttft})
@@ -50,7 +50,7 @@ func TestTableFitsATerminal(t *testing.T) {
 		s.Backends[fmt.Sprintf("sim-%d", i)] = 12
 	}
 	for line := range strings.Lines(Table([]Row{{"kvca (cost)", s}})) {
-		if len(line) > 81 { // its end included
+		if len(line) > 81 { // including the newline
 			t.Errorf("%d columns: %q", len(line)-1, line)
 		}
 	}
@@ -78,7 +78,7 @@ type gone struct{}
 
 func (gone) Write([]byte) (int, error) { return 0, syscall.EIO }
 
-func TestScreenThatIsGoneIsToldOnce(t *testing.T) {
+func TestLostScreenIsReportedOnce(t *testing.T) {
 	for _, live := range []bool{true, false} {
 		var told []error
 		s := NewScreen(gone{}, live)

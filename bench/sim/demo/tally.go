@@ -7,27 +7,27 @@ import (
 	"kvca/bench/sim/load"
 )
 
-// Result is what came of one turn.
+// Result is the outcome of one turn.
 type Result struct {
-	// Backend is who answered.
+	// Backend is the backend that served the turn.
 	Backend string
-	// FollowUp is whether an answer preceded it, Kept whether that was the same
-	// backend's.
+	// FollowUp means that the turn continues an earlier one. Kept means that the same backend
+	// served both.
 	FollowUp, Kept bool
 	// Prompt is the prompt's length in tokens, Cached how many of them the backend
 	// says it had in its cache.
 	Prompt, Cached int
 	// TTFT is the time to the first token.
 	TTFT time.Duration
-	// AnswerTime is the time from sending the request to the end of its answer.
+	// AnswerTime is the time from sending the request to the end of its response.
 	AnswerTime time.Duration
-	// Err is what went wrong; then nothing else counts.
+	// Err is the turn's error. If it is set, all other fields are ignored.
 	Err error
 }
 
 // Counts are sums of results.
 type Counts struct {
-	Requests, Errors int64 // requests are those that went well
+	Requests, Errors int64 // Requests counts only the successful ones
 	FollowUps, Kept  int64
 	Prompt, Cached   int64 // tokens
 
@@ -71,8 +71,8 @@ func (c *Counts) merge(o *Counts) {
 	c.answerTimes.Merge(&o.answerTimes)
 }
 
-// KeptShare is the share of follow-ups that the backend of the turn before
-// answered, 0 without any.
+// KeptShare is the fraction of follow-ups that the previous turn's backend served, or 0 if there
+// are none.
 func (c *Counts) KeptShare() float64 { return share(c.Kept, c.FollowUps) }
 
 // CachedShare is the share of prompt tokens that came from a cache.
@@ -81,24 +81,24 @@ func (c *Counts) CachedShare() float64 { return share(c.Cached, c.Prompt) }
 // MeanTTFT is the mean time to the first token.
 func (c *Counts) MeanTTFT() time.Duration { return c.waited / time.Duration(max(c.Requests, 1)) }
 
-// P90TTFT is the time within which nine of ten had their first token, to 3 %.
+// P90TTFT is the 90th percentile of the TTFT, accurate to 3 %.
 func (c *Counts) P90TTFT() time.Duration { return c.ttft.Quantile(0.9) }
 
-// MeanAnswerTime is the mean time to the end of an answer, 0 without any.
+// MeanAnswerTime is the mean end-to-end latency, or 0 without any requests.
 func (c *Counts) MeanAnswerTime() time.Duration {
 	return c.answerSum / time.Duration(max(c.Requests, 1))
 }
 
-// P90AnswerTime is the time within which nine of ten answers ended, to 3 %.
+// P90AnswerTime is the 90th percentile of the end-to-end latency, accurate to 3 %.
 func (c *Counts) P90AnswerTime() time.Duration { return c.answerTimes.Quantile(0.9) }
 
 func share(part, whole int64) float64 { return float64(part) / float64(max(whole, 1)) }
 
-// recentSeconds are kept one by one for the recent sums: ten whole ones, and the
-// one that has just begun.
+// recentSeconds is the number of one-second buckets for the recent sums: ten complete ones, and the
+// current one.
 const recentSeconds = 11
 
-// maxBackends bounds how many backends are told apart.
+// maxBackends limits the number of backends that are counted separately.
 const maxBackends = 1024
 
 // Tally sums up the results of one gateway. It may be used from any goroutine.
@@ -117,8 +117,8 @@ type second struct {
 	Counts
 }
 
-// NewTally is a tally whose time begins now. The backends named are listed before
-// they have answered anything.
+// NewTally returns a tally whose time begins now. The given backends are listed even before they
+// have served a request.
 func NewTally(backends ...string) *Tally {
 	t := &Tally{began: time.Now(), backends: make(map[string]int64)}
 	for _, id := range backends {
@@ -153,7 +153,7 @@ func (t *Tally) Add(r Result) {
 type Snapshot struct {
 	Elapsed, RecentSpan time.Duration
 	Total, Recent       Counts
-	// Backends is how many requests each answered.
+	// Backends is the number of requests that each backend served.
 	Backends map[string]int64
 	// Err is the first error.
 	Err error

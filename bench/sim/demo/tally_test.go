@@ -32,7 +32,7 @@ func TestRecentSumsForgetWhatIsOld(t *testing.T) {
 	})
 }
 
-func TestErrorsCountAsNothingElse(t *testing.T) {
+func TestFailedTurnsCountOnlyAsErrors(t *testing.T) {
 	tally := NewTally("idle")
 	first := errors.New("first")
 	for _, err := range []error{first, errors.New("second")} {
