@@ -94,7 +94,8 @@ func (a *auditor) send(names []uint64, most int) (seen int) {
 	return min(seen, most)
 }
 
-// heldBy counts the leading units that an engine has cached, or is about to compute for another request.
+// heldBy counts the leading units that an engine has cached, or is about to compute for another
+// request.
 func (a *auditor) heldBy(v *server, names []uint64) int {
 	held := v.Cached(names)
 	if a.sim.cfg.Slots > 0 { // slots share nothing while they are busy
@@ -227,7 +228,7 @@ func restarts(n, backends int, every time.Duration) (list []Disturbance) {
 	return list
 }
 
-func TestCacheMissAccountingMatchesTheEngines(t *testing.T) {
+func TestAccountAgreesWithTruth(t *testing.T) {
 	longtest.SkipIfShort(t)
 	chats := trace.Tenants(trace.TenantOptions{Seed: 5, Tenants: 30, SystemTokens: 4000, Rate: 3, Duration: 90 * time.Second, Think: 10 * time.Second})
 	for _, nodes := range []int{1, 3} {
@@ -240,8 +241,9 @@ func TestCacheMissAccountingMatchesTheEngines(t *testing.T) {
 	}
 }
 
-// Shared prompts stay in idle slots of other servers until a burst fills all slots and overwrites the conversations.
-func TestCacheMissAccountingMatchesEnginesWithSlots(t *testing.T) {
+// Shared prompts stay in idle slots of other servers until a burst fills all slots and overwrites
+// the conversations.
+func TestAccountAgreesWithTruthOnSlots(t *testing.T) {
 	longtest.SkipIfShort(t)
 	chats := trace.TenantOptions{Seed: 5, Tenants: 20, SystemTokens: 8000, Rate: 3, Duration: 100 * time.Second}
 	burst := trace.BurstOptions{Background: chats, At: time.Minute, Over: 2 * time.Second, Requests: 200, PrefixTokens: 12_000, QuestionTokens: 200, OutputTokens: 200}

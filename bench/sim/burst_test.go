@@ -50,7 +50,7 @@ func TestManyNodesPlaceBatchesAsOneNode(t *testing.T) {
 	b.checkAgainstOneNode(t, []int{8}, []time.Duration{time.Millisecond})
 }
 
-func TestStudyManyNodesRouteBatchesAsWellAsOneNode(t *testing.T) {
+func TestStudyManyNodesPlaceBatchesAsOneNode(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	const ms = time.Millisecond
 	for _, c := range []struct {

@@ -237,7 +237,8 @@ type ClientResult struct {
 	DurationS float64 `json:"duration_s"`
 }
 
-// clientFigures has the times of each kind of client, by trace.Request.Client. The zero value is ready.
+// clientFigures has the times of each kind of client, by trace.Request.Client. The zero value is
+// ready.
 type clientFigures map[string]*clientTimes
 
 type clientTimes struct {

@@ -376,7 +376,7 @@ func (l *clusterNode) take(from *clusterNode, frames []frame) {
 	l.settle()
 }
 
-// answer answers the digests that have come, one after the other.
+// answer replies to the pending digests, one after the other.
 func (l *clusterNode) answer() {
 	if l.busy || len(l.asked) == 0 {
 		return

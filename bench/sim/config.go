@@ -289,7 +289,8 @@ const (
 	MaxSlots   = 256
 )
 
-// tierBytesPerSecond is the speed at which an engine loads from CPU memory, unless its profile has one: one PCIe 5 link.
+// tierBytesPerSecond is the speed at which an engine loads from CPU memory, unless its profile has
+// one: one PCIe 5 link.
 const tierBytesPerSecond = 50e9
 
 // newEngine returns the engine of that number with an empty cache of the configured kind.

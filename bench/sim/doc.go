@@ -22,14 +22,13 @@
 // In a cluster, "news" are the state updates that a node sends to its peers. To "settle" a node is
 // to resume its waiting coroutines and schedule its news. The parts of a simulation are:
 //
-//	clients   hold the sessions, in an open or a closed loop; each request goes to
-//	          a random node of those that are up
-//	gateway   the system under test behind one interface: product (one node),
-//	          many (a cluster), rivals
-//	engines   one state machine each, with one place on the agenda
-//	job       one request between them, one file that shows its whole way
-//	disturb   what is killed, restarted, removed and added on the way
-//	figures   what is counted, result what is made of it
+//	clients   run the sessions in an open or a closed loop, and send each request to a
+//	          random node that is up (clients.go)
+//	gateway   the system under test: product (one node), productCluster, or rivals
+//	engines   one state machine each, with one event on the agenda (engines.go)
+//	job       one request on its way from a client to an engine and back (run.go)
+//	disturb   kills, restarts, removes and adds nodes or backends (disturb.go)
+//	figures   the counters from which the Result is computed (result.go)
 //
 // Each network hop, between a client and a node and between a node and an engine, takes half a
 // millisecond one way. So a gateway sees a first token one hop after the engine generated it, and

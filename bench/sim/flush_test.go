@@ -44,8 +44,9 @@ func TestStudyRolloutsEndAsSoonWithDirectFlushesAsWithKnownOnes(t *testing.T) {
 	checkDirectFlushes(t, FullAttention, 4, 1.05)
 }
 
-// On a hybrid model, the first misses after a direct flush look like evictions, and lower the number of admitted sessions
-// for a while. That costs about 8 %. A single run's duration varies by 25 %, so the study needs many runs.
+// On a hybrid model, the first misses after a direct flush look like evictions, and lower the
+// number of admitted sessions for a while. That costs about 8 %. A single run's duration varies by
+// 25 %, so the study needs many runs.
 func TestStudyHybridRolloutsEndNearlyAsSoonWithDirectFlushes(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	checkDirectFlushes(t, LinearAttention, 64, 1.2)

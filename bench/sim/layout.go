@@ -16,15 +16,15 @@ type Layout int
 const (
 	// FullAttention lets a hit end with any block.
 	FullAttention = Layout(engine.FullAttention)
-	// LinearAttention is Qwen3.5's layout. In vLLM it has three groups of linear layers, and blocks of 512 tokens, unless
-	// Profile.States has other sizes.
+	// LinearAttention is Qwen3.5's layout. In vLLM it has three groups of linear layers, and blocks
+	// of 512 tokens, unless Profile.States has other sizes.
 	LinearAttention = Layout(engine.LinearAttention)
 	// SlidingWindow is Gemma's: five groups of layers with a window of 1,024 tokens.
 	SlidingWindow = Layout(engine.SlidingWindow)
 )
 
-// EngineLayout returns how each engine arranges its cache. Its Profile.KVTokens is the whole pool, which is larger than
-// Config.Profile.KVTokens if checkpoints take a part of it.
+// EngineLayout returns how each engine arranges its cache. Its Profile.KVTokens is the whole pool,
+// which is larger than Config.Profile.KVTokens if checkpoints take a part of it.
 func (c Config) EngineLayout() engine.Layout {
 	p := c.Profile
 	p.BlockTokens = trace.UnitTokens
@@ -104,7 +104,8 @@ func (l *layoutFacts) describeTier(told *fleet.Capacity, blocks int) {
 	}
 }
 
-// event returns a stored or removed change as the event that vLLM would publish, without its tokens.
+// event returns a stored or removed change as the event that vLLM would publish, without its
+// tokens.
 func (l *layoutFacts) event(c *engine.Change) *kvevent.Event {
 	e := &kvevent.Event{Kind: kvevent.Removed, Group: c.Group, Hashes: c.Hashes}
 	if c.Kind == engine.Stored {

@@ -147,9 +147,9 @@ func (a *agenda) Pop() any {
 	return e
 }
 
-// tasks runs code that waits in virtual time, such as a reservation that asks another node, or a
-// state transfer that waits for flow-control credit. Each task is a coroutine, and only one runs at
-// a time, so the order of execution is deterministic.
+// tasks runs code that waits in virtual time, such as a reservation that asks another node, or
+// pages that wait for credit. Each task is a coroutine, and only one runs
+// at a time, so the order of execution is deterministic.
 type tasks struct {
 	loop    *loop
 	running *task

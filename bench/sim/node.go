@@ -297,8 +297,8 @@ func (n *node) readMetrics(v *server) fleet.Scrape {
 // product is the product on one node: the router on a ledger and a block map of
 // its own, as `kvca serve` runs it without peers.
 //
-// It implements the interface gateway. nodeAt, run and settle implement productNodes for the queues; run and settle have work to do only
-// where a node has peers.
+// It implements the interface gateway. nodeAt, run and settle implement productNodes for the
+// queues; run and settle have work to do only where a node has peers.
 type product struct {
 	sim    *simulation
 	node   *node

@@ -45,8 +45,9 @@ func (s *simulation) newWaiter(j *job, headStart time.Duration) *admission.Waite
 	return j.waiter
 }
 
-// afterMessage calls do once a message has passed between j's node and the scheduler on node 0. A message that reports a load also waits
-// for the node's next write to its peers: for Config.News, and at least for productFlush.
+// afterMessage calls do once a message has passed between j's node and the scheduler on node 0. A
+// message that reports a load also waits for the node's next write to its peers: for Config.News,
+// and at least for productFlush.
 func (s *simulation) afterMessage(j *job, reportsLoad bool, do func()) {
 	switch {
 	case j.node == 0:
@@ -58,8 +59,8 @@ func (s *simulation) afterMessage(j *job, reportsLoad bool, do func()) {
 	}
 }
 
-// queue carries requests to the product's scheduler and back, under Config.MaxActive. It implements admission.Fleet and
-// admission.ChangeLog.
+// queue carries requests to the product's scheduler and back, under Config.MaxActive. It implements
+// admission.Fleet and admission.ChangeLog.
 type queue struct {
 	sim       *simulation
 	nodes     productNodes
@@ -161,7 +162,8 @@ func (q *queue) wait(j *job) {
 	q.hold(j, 0)
 	e, maxWait := q.estimate(j), q.sim.cfg.QueueWait
 	precedence := room.Precedence(e.Prefill, maxWait)
-	// Only under fleet.AutoMaxActive does an estimate have units and a prefill time. Otherwise the cached share decides.
+	// Only under fleet.AutoMaxActive does an estimate have units and a prefill time. Otherwise the
+	// cached share decides.
 	if e.Units == 0 {
 		n, r := q.requestOf(j)
 		precedence = n.router.CachedShare(r, n.present)
@@ -189,8 +191,9 @@ func (q *queue) wait(j *job) {
 	})
 }
 
-// review estimates a waiter's demand again after a pause, which doubles each time. Other requests may have brought its prompt to an engine
-// meanwhile. If it then needs less than half as much, it is sent to the scheduler anew. Only long prompts are worth a review.
+// review estimates a waiter's demand again after a pause, which doubles each time. Other requests
+// may have brought its prompt to an engine meanwhile. If it then needs less than half as much, it
+// is sent to the scheduler anew. Only long prompts are worth a review.
 func (q *queue) review(w *admission.Waiter, pause time.Duration) {
 	j := w.Request.(*job)
 	q.sim.later(j, pause, func() {
@@ -299,5 +302,6 @@ func (q *queue) noteTokens(j *job, tokens int) {
 	}
 }
 
-// productFlush is the product's default for the least time between two writes to a peer, which applies if Config.News is 0.
+// productFlush is the product's default for the least time between two writes to a peer, which
+// applies if Config.News is 0.
 const productFlush = 5 * time.Millisecond

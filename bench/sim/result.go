@@ -304,8 +304,8 @@ func (v *variation) coefficient() float64 {
 	return ratio(math.Sqrt(max(ratio(v.squares, v.n)-mean*mean, 0)), mean)
 }
 
-// maxMean is the greatest of the engines' computed tokens over their mean. Engines that never joined
-// do not count.
+// maxMean is the greatest of the engines' computed tokens over their mean. Engines that never
+// joined do not count.
 func (f *figures) maxMean() float64 {
 	var most, sum, engines int64
 	for _, v := range f.sim.engines.servers {

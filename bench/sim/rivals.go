@@ -46,8 +46,8 @@ func newRivals(s *simulation) (*rivals, error) {
 	return &rivals{sim: s, fleet: fleet}, nil
 }
 
-// rivalCacheTokens is the size of a cache as an operator would give it to a rival, a CPU tier included.
-// It is 0 for engines with slots, which have no such size.
+// rivalCacheTokens is the size of a cache as an operator would give it to a rival, a CPU tier
+// included. It is 0 for engines with slots, which have no such size.
 func (c *Config) rivalCacheTokens() int {
 	if c.Slots > 0 {
 		return 0

@@ -15,7 +15,8 @@ import (
 // steadyFor is the time in which the responses of steady agents are counted.
 const steadyFor = 20 * time.Minute
 
-// steadyAgents returns agents whose prompts total twice the caches of cfg. None of them ends within steadyFor.
+// steadyAgents returns agents whose prompts total twice the caches of cfg. None of them ends within
+// steadyFor.
 func steadyAgents(cfg Config) *trace.Trace {
 	const meanTokens, turns = 28_000, 420
 	random := rand.New(rand.NewPCG(cfg.Seed, 1))

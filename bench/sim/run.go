@@ -137,7 +137,8 @@ type job struct {
 	// sentAt is when the client sent its latest attempt. A gateway sees each attempt as a new
 	// request, with a deadline of its own.
 	sentAt time.Duration
-	// waiter is its entry in a queue of the product, nil unless it has waited there. heldSince is when its wait for a place began.
+	// waiter is its entry in a queue of the product, nil unless it has waited there. heldSince is
+	// when its wait for a place began.
 	waiter    *admission.Waiter
 	heldSince time.Duration
 
@@ -379,7 +380,8 @@ func sessionOf(j *job) query.Session {
 	return query.Session{Key: router.UnnamedSessionKey(j.conversation, r.Names, openingBytes, unitBytes)}
 }
 
-// openingsOf returns, for each request of a session, the one that ends with its conversation's first message.
+// openingsOf returns, for each request of a session, the one that ends with its conversation's
+// first message.
 func openingsOf(requests []trace.Request) []*trace.Request {
 	openings := make([]*trace.Request, len(requests))
 	for i := range requests {
@@ -449,8 +451,9 @@ func marksOf(marks []trace.Mark, blockSize int) []chain.Mark {
 // handshake is the fixed time of a KV transfer.
 const handshake = 2 * time.Millisecond
 
-// maxPrefillLeg is the time after which the proxy has the decode engine compute the prompt again, since the prefill engine may soon free
-// its blocks. It is two thirds of the 30 s for which the proxy by default expects vLLM to keep them.
+// maxPrefillLeg is the time after which the proxy has the decode engine compute the prompt again,
+// since the prefill engine may soon free its blocks. It is two thirds of the 30 s for which the
+// proxy by default expects vLLM to keep them.
 const maxPrefillLeg = 20 * time.Second
 
 // setRole makes the first prefillEngines backends prefill engines, and the others decode engines.
@@ -503,8 +506,9 @@ func (s *simulation) handOver(j *job) {
 // gateway is the system under test: all nodes of the product or of a rival. The simulation passes
 // requests to it and reports their outcomes. All calls come from the loop, in virtual time.
 //
-// For a request the simulation calls route, which passes the chosen backend to decided, at once or later, with a value that comes
-// back as j.ticket. begin follows at the first token, if there is one, and end once for each decision.
+// For a request the simulation calls route, which passes the chosen backend to decided, at once or
+// later, with a value that comes back as j.ticket. begin follows at the first token, if there is
+// one, and end once for each decision.
 //
 // For a backend, the simulation reports that it is unreachable (lost), up again with an empty cache
 // (back), or removed from or added to the configuration (removed, added). killed and started are

@@ -270,8 +270,8 @@ func (w *workload) hasClearVerdict(ratios []float64) bool {
 	return isClear(ratios) || w.takesTurns && len(ratios) > 0 && isClear(ratios[1:]) && math.Log1p(changeOf(ratios).High) < -leastChange
 }
 
-// playSide plays one side of a round, and cancels it when an engine goes down. It returns an error if an engine or
-// the side is out of service, since further load would compare how the sides fail.
+// playSide plays one side of a round, and cancels it when an engine goes down. It returns an error
+// if an engine or the side is out of service, since further load would compare how the sides fail.
 func (b *Benchmark) playSide(ctx context.Context, side Endpoint, w *workload, t *tally) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var outage error
@@ -336,7 +336,8 @@ func playBatch(ctx context.Context, sender load.SessionClient, w *workload, t *t
 	t.window = min(w.batchWindow, t.batch.elapsed)
 }
 
-// playClients plays all clients at once, and returns how long that took. It calls report from many goroutines.
+// playClients plays all clients at once, and returns how long that took. It calls report from many
+// goroutines.
 func playClients(ctx context.Context, sender *load.SessionClient, clients []client, report func(load.Outcome)) time.Duration {
 	began := time.Now()
 	var playing sync.WaitGroup

@@ -24,7 +24,8 @@ const (
 	// A load is sized for plannedRounds, and rejected if minRounds don't fit. Spare time goes into
 	// further rounds.
 	minRounds, plannedRounds, maxRounds = 3, 4, 10
-	// minTurns is the fewest requests of a client in a round. With fewer, first turns would decide the result.
+	// minTurns is the fewest requests of a client in a round. With fewer, first turns would decide
+	// the result.
 	minTurns = 4
 	// maxRoundRequests bounds the memory of a round's plan.
 	maxRoundRequests = 50_000
@@ -116,7 +117,8 @@ func withSpareTime(d time.Duration) time.Duration {
 
 func durationFlag(d time.Duration) string { return fmt.Sprintf("--duration %dm", d/time.Minute) }
 
-// searchDuration returns a duration in which plannedRounds of an accepted load fit, or one above MaxDuration.
+// searchDuration returns a duration in which plannedRounds of an accepted load fit, or one above
+// MaxDuration.
 func (p planner) searchDuration(ctx context.Context, accept func(*workload) bool) time.Duration {
 	minutes := sort.Search(int(MaxDuration/time.Minute), func(minutes int) bool {
 		duration := time.Duration(minutes) * time.Minute
@@ -126,7 +128,8 @@ func (p planner) searchDuration(ctx context.Context, accept func(*workload) bool
 	return withSpareTime(time.Duration(minutes) * time.Minute)
 }
 
-// sufficientDuration returns the flags that give a load enough time, or what to do if there is none.
+// sufficientDuration returns the flags that give a load enough time, or what to do if there is
+// none.
 func (p planner) sufficientDuration(ctx context.Context, w *workload) string {
 	var sessions string
 	if w.fittingSessions > 0 { // a longer run would only queue more of the trace
@@ -145,7 +148,8 @@ func (p planner) sufficientDuration(ctx context.Context, w *workload) string {
 	return sessions + durationFlag(duration)
 }
 
-// fewerSessionsAdvice returns a further sentence, without its full stop, if the user's sessions outgrow the caches.
+// fewerSessionsAdvice returns a further sentence, without its full stop, if the user's sessions
+// outgrow the caches.
 func (p planner) fewerSessionsAdvice(ctx context.Context, w *workload) string {
 	if p.Sessions == 0 || w.fixedSize {
 		return ""

@@ -26,8 +26,9 @@ const (
 	idleTimeout = 4 * time.Second
 )
 
-// NewSide returns the endpoint of a node or a balancer, with the URL, the key and the TLS settings of c. It fails
-// if the URL is invalid or the certificates can't be read. The caller closes its idle connections.
+// NewSide returns the endpoint of a node or a balancer, with the URL, the key and the TLS settings
+// of c. It fails if the URL is invalid or the certificates can't be read. The caller closes its
+// idle connections.
 func NewSide(name string, c backend.Config) (Endpoint, error) {
 	c, err := c.Complete()
 	if err != nil {

@@ -38,7 +38,8 @@ type Facts struct {
 	recording.Layout
 }
 
-// EngineOf returns the engine of a node's backend, which it reaches with that backend's key and TLS.
+// EngineOf returns the engine of a node's backend, which it reaches with that backend's key and
+// TLS.
 func EngineOf(b *backend.Backend, model string) *Engine {
 	status, dialect := b.Status(), b.Dialect()
 	capacity := status.Capacity

@@ -24,7 +24,8 @@ type fleet struct {
 	prefillSpeed, decodeSpeed float64
 	batchSpeeds               plan.BatchSpeeds
 	bytesPerToken             float64
-	// overhead is a short prompt's time to its first token, and sharedStep the time per token of a few requests at once.
+	// overhead is a short prompt's time to its first token, and sharedStep the time per token of a
+	// few requests at once.
 	overhead, sharedStep time.Duration
 	hasCaches            bool
 }
@@ -70,7 +71,8 @@ func fleetOf(checks []EngineCheck) fleet {
 	return f
 }
 
-// sessionCheckpoints is how many checkpoints a session keeps in a hybrid model's cache: its latest, and for a while the one before.
+// sessionCheckpoints is how many checkpoints a session keeps in a hybrid model's cache: its latest,
+// and for a while the one before.
 const sessionCheckpoints = 1.5
 
 // heldTokens returns how many tokens of sessions with the given mean context a cache holds, or 0 if
@@ -96,7 +98,8 @@ func (f fleet) heldTokens(contextTokens int) int {
 	return heldTokens(f.cacheTokens, f.layout, max(contextTokens, 1))
 }
 
-// budgetTokens returns how many tokens one rank's sessions of that mean context should have together.
+// budgetTokens returns how many tokens one rank's sessions of that mean context should have
+// together.
 func (f fleet) budgetTokens(contextTokens int, sideTime time.Duration) int {
 	tokens := prefillShare * sideTime.Seconds() * f.prefillSpeed
 	if f.cacheTokens > 0 {

@@ -129,7 +129,8 @@ func (p *prober) notePrefill(short, long load.Outcome, plannedTokens int) error 
 	return nil
 }
 
-// measureSharedStep times a few short requests at once. A GPU takes no longer for them than for one, but a CPU does.
+// measureSharedStep times a few short requests at once. A GPU takes no longer for them than for
+// one, but a CPU does.
 func (p *prober) measureSharedStep(ctx context.Context) error {
 	began := time.Now()
 	var requests errgroup.Group
@@ -205,7 +206,8 @@ func (f *Facts) usableContext() int {
 }
 
 const (
-	// speedAnswerTokens is long enough that the requests of a batch run together for most of their time.
+	// speedAnswerTokens is long enough that the requests of a batch run together for most of their
+	// time.
 	speedAnswerTokens = 96
 	// speedRequestTokens is what one of those requests may take of a cache, with its chat template.
 	speedRequestTokens = 256
@@ -216,7 +218,8 @@ const (
 	minOverlap = 0.75
 )
 
-// batchSizes are the requests that each rank gets at once. A mixture of experts slows down most steeply below 16.
+// batchSizes are the requests that each rank gets at once. A mixture of experts slows down most
+// steeply below 16.
 var batchSizes = []int{4, 16, 64}
 
 // measureBatchSpeeds sets BatchSpeeds in the check of the engine with the median speed. All engines
@@ -271,7 +274,8 @@ func batchSpeed(ctx context.Context, client *load.SessionClient, requests int) f
 	if group.Wait() != nil {
 		return 0
 	}
-	// Only the quarter that began last counts: the others' prompts were computed by then, and stalled none of its steps.
+	// Only the quarter that began last counts: the others' prompts were computed by then, and
+	// stalled none of its steps.
 	slices.SortFunc(streams, func(a, b stream) int { return cmp.Compare(b.first, a.first) })
 	counted := streams[:(requests+3)/4]
 	var tokens, decoding float64

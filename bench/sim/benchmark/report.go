@@ -11,7 +11,8 @@ import (
 	"kvca/proxy/backend"
 )
 
-// Report is the result of a run, and the JSON of `kvca bench --json`. A figure that is unknown is nil.
+// Report is the result of a run, and the JSON of `kvca bench --json`. A figure that is unknown is
+// nil.
 type Report struct {
 	// Verdict is on KVCA: better, worse or undecided.
 	Verdict string  `json:"verdict"`
@@ -23,7 +24,8 @@ type Report struct {
 	Warnings    []string  `json:"warnings"`
 	// Outage says which engine or side went out of service. That ends a run without a verdict.
 	Outage string `json:"outage,omitempty"`
-	// EnginesDiffer says that the other side did not use exactly the listed engines. There is no verdict then.
+	// EnginesDiffer says that the other side did not use exactly the listed engines. There is no
+	// verdict then.
 	EnginesDiffer bool `json:"engines_differ,omitempty"`
 	// AnswersDiffer says that the sides' responses differ in length. There is no verdict then.
 	AnswersDiffer bool `json:"answers_differ,omitempty"`
@@ -53,7 +55,8 @@ type Setup struct {
 	IgnoredConfig []string `json:"ignored_config,omitempty"`
 	// ServeFlags are the flags of `kvca serve` that the workload chose.
 	ServeFlags string `json:"serve_flags,omitempty"`
-	// ReplacedFlags are those that the workload would have chosen, if Config did not set their options.
+	// ReplacedFlags are those that the workload would have chosen, if Config did not set their
+	// options.
 	ReplacedFlags string `json:"replaced_flags,omitempty"`
 }
 
@@ -64,7 +67,8 @@ type Batch struct {
 	Failed   int `json:"failed"`
 	// PromptRate is the batch's prompt tokens per second, during the period in which chats started.
 	PromptRate *float64 `json:"prompt_tokens_per_s"`
-	// Elapsed is the mean of the seconds that a round's whole batch took. It is nil if the round was cut short.
+	// Elapsed is the mean of the seconds that a round's whole batch took. It is nil if the round
+	// was cut short.
 	Elapsed *float64 `json:"elapsed_s"`
 }
 
@@ -249,7 +253,8 @@ func isClear(ratios []float64) bool {
 	return math.Abs(mean)-widening*(math.Log1p(c.High)-mean) > leastChange
 }
 
-// changeOf is a paired t-test on the logarithms of the rounds' ratios. It returns nil for fewer than two.
+// changeOf is a paired t-test on the logarithms of the rounds' ratios. It returns nil for fewer
+// than two.
 func changeOf(ratios []float64) *Change {
 	if len(ratios) < 2 {
 		return nil

@@ -19,7 +19,8 @@ import (
 
 var verdictRuns = flag.Int("runs", 20, "whole runs for each case of TestStudyVerdictIsRightIn19Of20Runs")
 
-// Both sides choose engines at random, so that hits and queues differ by chance. The seeds are fixed.
+// Both sides choose engines at random, so that hits and queues differ by chance. The seeds are
+// fixed.
 func TestStudyVerdictIsRightIn19Of20Runs(t *testing.T) {
 	longtest.SkipUnlessStudies(t)
 	for _, workload := range []string{"agents", tooManyAgents, chatsAndBatch} {

@@ -27,8 +27,9 @@ const (
 	engineVariable = "KVCA_TEST_STREAM_ENGINE"
 )
 
-// BenchmarkStreams reports the cores that 500 agents take at 40 tokens a second each, by this process's CPU time for
-// each token. The engine is another process. Through KVCA, the node's time counts too.
+// BenchmarkStreams reports the cores that 500 agents take at 40 tokens a second each, by this
+// process's CPU time for each token. The engine is another process. Through KVCA, the node's time
+// counts too.
 func BenchmarkStreams(b *testing.B) {
 	if os.Getenv(engineVariable) != "" {
 		b.Fatal(serveStreams())

@@ -48,8 +48,8 @@ type sums struct {
 	answerTimes, ttft, lag load.Histogram
 }
 
-// add counts a request in s, which is one of t's sums. cut is the error of its context: a request that the user or an
-// outage has cancelled counts against no side.
+// add counts a request in s, which is one of t's sums. cut is the error of its context: a request
+// that the user or an outage has cancelled counts against no side.
 func (t *tally) add(s *sums, o load.Outcome, cut error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -44,7 +44,8 @@ func (r *Report) serveText() string {
 	return text
 }
 
-// ReplacedText returns lines that name the workload's settings which the configuration file replaces, or "" for none.
+// ReplacedText returns lines that name the workload's settings which the configuration file
+// replaces, or "" for none.
 func (s Setup) ReplacedText() string {
 	if s.ReplacedFlags == "" {
 		return ""

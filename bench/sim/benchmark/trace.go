@@ -14,7 +14,8 @@ import (
 	"kvca/state/ring"
 )
 
-// maxTraceRequests bounds the lines of a file that are played, and sessionPause is the time between a client's sessions.
+// maxTraceRequests bounds the lines of a file that are played, and sessionPause is the time between
+// a client's sessions.
 const (
 	maxTraceRequests = 50_000
 	sessionPause     = 100 * time.Millisecond
@@ -44,8 +45,9 @@ func traceWorkload(r *recording.Recording, sessions int, f fleet, sideTime time.
 	return w, nil
 }
 
-// lacksSessionIDs reports whether a file has conversations whose lines carry no IDs. Only kvca record and files of agent sessions say for
-// each request whether it had one. A line has a Version only if kvca record wrote it.
+// lacksSessionIDs reports whether a file has conversations whose lines carry no IDs. Only kvca
+// record and files of agent sessions say for each request whether it had one. A line has a Version
+// only if kvca record wrote it.
 func lacksSessionIDs(r *recording.Recording) bool {
 	return slices.ContainsFunc(r.Lines, func(l *recording.Line) bool { return l.FollowUp && l.Version == 0 })
 }
@@ -115,7 +117,8 @@ func (c *converter) inLanes(t *trace.Trace, lanes int, sideTime time.Duration) *
 	}
 }
 
-// reworded returns a session with other words for each pass through the file, which would otherwise be all hits.
+// reworded returns a session with other words for each pass through the file, which would otherwise
+// be all hits.
 func reworded(s load.Session, pass int) load.Session {
 	if pass == 0 {
 		return s
@@ -176,7 +179,8 @@ type placedRequest struct {
 	continues     *placedRequest // or nil
 }
 
-// sessions converts a trace. A follow-up that the trace has as a session of its own joins its conversation.
+// sessions converts a trace. A follow-up that the trace has as a session of its own joins its
+// conversation.
 func (c *converter) sessions(t *trace.Trace) []load.Session {
 	c.converted, c.authors = nil, make(map[uint64]*placedRequest)
 	for _, s := range t.Sessions {
@@ -227,7 +231,8 @@ func (c *converter) place(r *trace.Request, after *placedRequest, start time.Dur
 	return p
 }
 
-// sessionID returns the seed of a request's X-Session-Id, or 0 for none. after is the turn before it, or nil.
+// sessionID returns the seed of a request's X-Session-Id, or 0 for none. after is the turn before
+// it, or nil.
 func (c *converter) sessionID(r *trace.Request, after *placedRequest) uint64 {
 	if !c.addsSessionIDs {
 		return r.Agent

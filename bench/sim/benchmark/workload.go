@@ -39,7 +39,8 @@ type workload struct {
 	batch       []client
 	batchWindow time.Duration
 
-	// fittingSessions is, for a trace at its recorded times, how many of its conversations fit the fleet. Else it is 0.
+	// fittingSessions is, for a trace at its recorded times, how many of its conversations fit the
+	// fleet. Else it is 0.
 	fittingSessions int
 
 	endsWhenClear bool // the run plays no more rounds than its verdict needs
@@ -130,7 +131,8 @@ func Workloads() []string {
 // Below these lengths a run would measure nothing useful.
 const MinPromptTokens, MinAnswerTokens = 64, 2
 
-// fittedWorkload returns one of shapes, shrunk so that idle engines get through several turns in sideTime.
+// fittedWorkload returns one of shapes, shrunk so that idle engines get through several turns in
+// sideTime.
 func (l Load) fittedWorkload(f fleet, sideTime time.Duration) (*workload, error) {
 	full := shapes[l.Workload]
 	longest, err := l.withLengths(full.fit(f, MaxDuration), f)
@@ -149,7 +151,8 @@ func (l Load) fittedWorkload(f fleet, sideTime time.Duration) (*workload, error)
 	return w, nil
 }
 
-// withLengths returns s with the lengths that the user gave. It fails if they are too long for the fleet, or too short.
+// withLengths returns s with the lengths that the user gave. It fails if they are too long for the
+// fleet, or too short.
 func (l Load) withLengths(s shape, f fleet) (shape, error) {
 	s.contextTokens = cmp.Or(l.PromptTokens, s.contextTokens)
 	s.answerTokens = cmp.Or(l.AnswerTokens, s.answerTokens)
@@ -202,8 +205,8 @@ func (s shape) fit(f fleet, sideTime time.Duration) shape {
 // templateTokens is about what a chat template adds to a turn.
 const templateTokens = 12
 
-// draw returns a session whose lengths are from half to one and a half times the means. It ends before it would
-// outgrow the context.
+// draw returns a session whose lengths are from half to one and a half times the means. It ends
+// before it would outgrow the context.
 func (s shape) draw(r *rand.Rand, f fleet) (session load.Session) {
 	vary := func(mean float64) int { return max(int(mean*(0.5+r.Float64())+0.5), 1) }
 	context := float64(s.contextTokens)
@@ -293,12 +296,14 @@ const (
 	// Chats begin between these fractions of the batch's time, so that they overlap with the batch
 	// on both sides.
 	firstChatShare, lastChatShare = 0.1, 0.8
-	// Without the batch, each rank would run rankChats at once. They take at most chatPrefillShare of its prefill.
+	// Without the batch, each rank would run rankChats at once. They take at most chatPrefillShare
+	// of its prefill.
 	rankChats, chatPrefillShare = 4, 0.15
 	chatTurns                   = 2
 )
 
-// chatsAndBatch returns a batch that fills the engines, and chats that begin at fixed times while it runs.
+// chatsAndBatch returns a batch that fills the engines, and chats that begin at fixed times while
+// it runs.
 func (l Load) chatsAndBatch(f fleet) (*workload, error) {
 	s := shapes["chats"]
 	s.opening = 0.6 // as in tooManyAgents

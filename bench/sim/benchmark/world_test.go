@@ -33,7 +33,7 @@ type chat struct {
 	slowdown float64 // the fraction by which its engine takes longer
 }
 
-// handler answers chats without sockets.
+// handler serves chats without sockets.
 type handler func(context.Context, chat) (*http.Response, error)
 
 func (h handler) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -60,8 +60,8 @@ const (
 	fakeCache       = 3000
 )
 
-// fakeEngine caches a whole message until it has computed fakeCache other tokens, and computes one prompt at a time.
-// Each running request slows its steps.
+// fakeEngine caches a whole message until it has computed fakeCache other tokens, and computes one
+// prompt at a time. Each running request slows its steps.
 type fakeEngine struct {
 	noMetrics, noCachedTokens, noCache, ignoresSalt bool
 

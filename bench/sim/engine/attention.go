@@ -12,7 +12,8 @@ type Attention int
 const (
 	// FullAttention lets a hit end with any block.
 	FullAttention Attention = iota
-	// LinearAttention is Qwen3.5's layout: three of four layers keep one state for all earlier tokens.
+	// LinearAttention is Qwen3.5's layout: three of four layers keep one state for all earlier
+	// tokens.
 	LinearAttention
 	// SlidingWindow is Gemma 3's layout: five of six layers see only the last 1,024 tokens.
 	SlidingWindow
@@ -52,12 +53,14 @@ const (
 	windowGroups = 5
 	// windowTokens is the length of that window.
 	windowTokens = 1024
-	// stepsInFlight is how many steps vLLM has under way at once: it plans a step while the GPU computes the one before.
+	// stepsInFlight is how many steps vLLM has under way at once: it plans a step while the GPU
+	// computes the one before.
 	stepsInFlight = 2
 	// sglangStateRatio is the ratio of SGLang's memory for linear states to its memory for full
 	// attention (--mamba-full-memory-ratio).
 	sglangStateRatio = 0.9
-	// minStateSlots lets eight requests run on an SGLang whose cache is far smaller than a real one.
+	// minStateSlots lets eight requests run on an SGLang whose cache is far smaller than a real
+	// one.
 	minStateSlots = 8 * slotsPerRequest
 )
 
@@ -87,8 +90,9 @@ type Layout struct {
 	MaxModelLen int
 }
 
-// InVLLM returns the layout of a vLLM 0.36 that logs p.KVTokens as its cache's size, give or take a block. Every request that fits p
-// with full attention fits this layout too. A maxModelLen of 0 is 131,072 tokens, and it is never more than p.KVTokens.
+// InVLLM returns the layout of a vLLM 0.36 that logs p.KVTokens as its cache's size, give or take a
+// block. Every request that fits p with full attention fits this layout too. A maxModelLen of 0 is
+// 131,072 tokens, and it is never more than p.KVTokens.
 func (a Attention) InVLLM(p Profile, maxModelLen int) Layout {
 	p = p.withDefaults()
 	l := Layout{Profile: p, MaxModelLen: min(cmp.Or(maxModelLen, defaultModelTokens), p.KVTokens)}
@@ -106,8 +110,8 @@ func (a Attention) InVLLM(p Profile, maxModelLen int) Layout {
 	return l
 }
 
-// InSGLang is InVLLM for SGLang 1.0.1, which keeps linear states in a pool of their own. That pool also limits Profile.MaxSeqs.
-// Sliding windows are simulated as in vLLM.
+// InSGLang is InVLLM for SGLang 1.0.1, which keeps linear states in a pool of their own. That pool
+// also limits Profile.MaxSeqs. Sliding windows are simulated as in vLLM.
 func (a Attention) InSGLang(p Profile, maxModelLen int) Layout {
 	if a != LinearAttention {
 		return a.InVLLM(p, maxModelLen)
@@ -120,12 +124,13 @@ func (a Attention) InSGLang(p Profile, maxModelLen int) Layout {
 	return l
 }
 
-// PoolBlocks is the number of blocks on the GPU. For example, vLLM logs 400,000 tokens for a model with linear attention and a
-// context of 131,072. A prompt of that length takes 256 blocks of 512 tokens, and 6 more for its states. So the pool has 400,000
-// / 131,072 * 262 = 800 blocks.
+// PoolBlocks is the number of blocks on the GPU. For example, vLLM logs 400,000 tokens for a model
+// with linear attention and a context of 131,072. A prompt of that length takes 256 blocks of 512
+// tokens, and 6 more for its states. So the pool has 400,000 / 131,072 * 262 = 800 blocks.
 func (l Layout) PoolBlocks() int { return l.Profile.KVTokens / l.Profile.BlockTokens }
 
-// CheckpointTokens is how much of the pool one checkpoint takes. It is 0 for full attention, and for states in a pool of their own.
+// CheckpointTokens is how much of the pool one checkpoint takes. It is 0 for full attention, and
+// for states in a pool of their own.
 func (l Layout) CheckpointTokens() int {
 	if !l.sharesPool() {
 		return 0

@@ -116,7 +116,8 @@ func (s *Server) inference(f *faults, h func(*call) error) http.HandlerFunc {
 				return
 			}
 		}
-		// Only a request that the engine computes can be a leg. The endpoints that tokenize or render pass s.textFaults.
+		// Only a request that the engine computes can be a leg. The endpoints that tokenize or
+		// render pass s.textFaults.
 		if f == &s.faults {
 			if err := c.receiveLeg(); err != nil {
 				c.end(err)
@@ -322,7 +323,8 @@ func (c *call) run(jobs []*job, step func() error) error {
 	if c.s.playsSGLang() {
 		defer shareCachedTokens(jobs)
 	}
-	// pass waits until each of these states has ended, and fails if the client leaves or the engine stops.
+	// pass waits until each of these states has ended, and fails if the client leaves or the engine
+	// stops.
 	if err := c.pass(&c.s.asleep, &c.s.updating, &c.s.paused); err != nil {
 		return err
 	}
@@ -345,8 +347,8 @@ func (c *call) run(jobs []*job, step func() error) error {
 	return c.rank.driver.follow(c.r.Context(), jobs, unlessPaused)
 }
 
-// addSleepRoutes adds vLLM's sleep mode. A sleeping engine has dropped its cache, passes health checks, and holds new requests
-// until it is woken.
+// addSleepRoutes adds vLLM's sleep mode. A sleeping engine has dropped its cache, passes health
+// checks, and holds new requests until it is woken.
 func (s *Server) addSleepRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("POST /sleep", func(http.ResponseWriter, *http.Request) {
 		if s.asleep.shut() {
@@ -362,20 +364,25 @@ func (s *Server) addSleepRoutes(mux *http.ServeMux) {
 // These headers let a test set properties of a request that a gateway cannot know. Numbers are
 // clamped to the range from 0 to the model's context length.
 const (
-	// OwnerHeader is the Request.Owner of a chat, a completion or an embedding. It counts only if ServerConfig.Owners has it.
+	// OwnerHeader is the Request.Owner of a chat, a completion or an embedding. It counts only if
+	// ServerConfig.Owners has it.
 	OwnerHeader = "X-Sim-Owner"
 	// AnswerTokensHeader is the number of tokens after which a chat or a completion stops, unless
 	// max_tokens is lower.
 	AnswerTokensHeader = "X-Sim-Answer-Tokens"
 	// PictureTokensHeader is how many tokens a chat's pictures add at the end of its prompt.
 	PictureTokensHeader = "X-Sim-Picture-Tokens"
-	// TokensPerWriteHeader is how many tokens of a stream are sent together after the first, which saves CPU.
+	// TokensPerWriteHeader is how many tokens of a stream are sent together after the first, which
+	// saves CPU.
 	TokensPerWriteHeader = "X-Sim-Tokens-Per-Write"
-	// HiddenTokensHeader is how many tokens at the start of a streamed chat are reasoning, which only the usage shows.
+	// HiddenTokensHeader is how many tokens at the start of a streamed chat are reasoning, which
+	// only the usage shows.
 	HiddenTokensHeader = "X-Sim-Hidden-Tokens"
-	// BufferedTokensHeader is how many tokens at the end of a streamed chat are a tool call, which comes in one event.
+	// BufferedTokensHeader is how many tokens at the end of a streamed chat are a tool call, which
+	// comes in one event.
 	BufferedTokensHeader = "X-Sim-Buffered-Tokens"
-	// HoldRoleHeader, with any value, sends a chat's role with its first visible token, as Ollama does.
+	// HoldRoleHeader, with any value, sends a chat's role with its first visible token, as Ollama
+	// does.
 	HoldRoleHeader = "X-Sim-Hold-Role"
 	// DeferredMillisHeader is how many milliseconds a request is deferred while others overtake it,
 	// as when vLLM waits for a LoRA adapter or a grammar.

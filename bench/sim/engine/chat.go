@@ -87,7 +87,7 @@ func (c *call) chatGeneration(q *chatRequest) (generationRequest, error) {
 	if w.tool, err = requiredTool(q.Tools, q.ToolChoice); err != nil {
 		return w, err
 	}
-	// In a scripted session, the user's text decides which tool the answer calls.
+	// In a scripted session, the user's text decides which tool the response calls.
 	c.follow(&w, conv.messages, q.Tools)
 	return w, c.checkLength(len(w.prompt), w.maxTokens)
 }
@@ -205,7 +205,8 @@ func (a *chatReply) stream(st *stream) error {
 	return st.flush()
 }
 
-// delta queues a chunk with the text that j has not sent yet. A tool call goes out whole, in the last chunk.
+// delta queues a chunk with the text that j has not sent yet. A tool call goes out whole, in the
+// last chunk.
 func (a *chatReply) delta(st *stream, prefix string, j *job) {
 	delta, finish := "", `"finish_reason":null`
 	if j.done {

@@ -110,7 +110,8 @@ func (e *Engine) hitOf(chain []uint64, found int) hit {
 	return h
 }
 
-// stopAtCheckpoint shortens a chunk of the prompt of s, so that it ends where a linear state is to be saved.
+// stopAtCheckpoint shortens a chunk of the prompt of s, so that it ends where a linear state is to
+// be saved.
 func (e *Engine) stopAtCheckpoint(s *seq, chunk int) int {
 	if !e.checkpoints.isLinear() {
 		return chunk
@@ -170,7 +171,8 @@ func (g *groupBlocks) end() int {
 	return g.positions[len(g.positions)-1] + 1
 }
 
-// liveStates is how many states a request needs in each linear group: a step reads one, writes another, and may write a checkpoint on its way.
+// liveStates is how many states a request needs in each linear group: a step reads one, writes
+// another, and may write a checkpoint on its way.
 const liveStates = 3
 
 // reservedBlocks returns the most blocks that a request of the given length holds in all checkpoint
@@ -438,8 +440,9 @@ const (
 
 // slotPool is SGLang's pool of linear states.
 //
-// It follows SGLang 1.0.1, as read in srt/mem_cache/unified_cache/components/mamba.py. A request saves a checkpoint only at its
-// junction and at its end, and its blocks of full attention are cached only together with a checkpoint.
+// It follows SGLang 1.0.1, as read in srt/mem_cache/unified_cache/components/mamba.py. A request
+// saves a checkpoint only at its junction and at its end, and its blocks of full attention are
+// cached only together with a checkpoint.
 //
 // For example, a prompt of 1,300 tokens gets a response of 800. None of it can be hit while it
 // runs. Afterwards the state at 2,048, the last multiple of 256, is cached. A next turn that
@@ -517,7 +520,8 @@ func (e *Engine) saveSlot(s *seq, end int) {
 	s.slots.checkpoint = append(s.slots.checkpoint[:0], i)
 }
 
-// shareBlock caches block i of s. If the cache has that content, s takes that block in place of its own.
+// shareBlock caches block i of s. If the cache has that content, s takes that block in place of its
+// own.
 func (e *Engine) shareBlock(s *seq, i int) {
 	hash, ok := s.hash(i, s.PromptTokens/e.p.BlockTokens)
 	if cached, isCached := e.pool.byHash.Get(hash); ok && isCached {
@@ -531,7 +535,8 @@ func (e *Engine) shareBlock(s *seq, i int) {
 	}
 }
 
-// freeOlderSlots frees the checkpoints of s before the one at end, except for forks and for those that a request holds.
+// freeOlderSlots frees the checkpoints of s before the one at end, except for forks and for those
+// that a request holds.
 func (e *Engine) freeOlderSlots(s *seq, end int) {
 	p := e.stateSlots
 	for position := range end - 1 {

@@ -16,7 +16,8 @@ type textOrIDs struct {
 	ids  tokens
 }
 
-// prompts reads the four ways to give prompts: a text, a list of texts, a list of ids, a list of lists of ids.
+// prompts reads the four ways to give prompts: a text, a list of texts, a list of ids, a list of
+// lists of ids.
 func prompts(raw json.RawMessage, field string) ([]textOrIDs, error) {
 	var list []json.RawMessage
 	switch {

@@ -135,9 +135,11 @@ func (e *Engine) Next() (time.Duration, bool) {
 	return 0, false
 }
 
-// Advance runs every step that ends at or before now, and reports what happened in them in the order of time.
+// Advance runs every step that ends at or before now, and reports what happened in them in the
+// order of time.
 //
-// It calls plan, then progress while the planned steps are under way, and finish when they are over.
+// It calls plan, then progress while the planned steps are under way, and finish when they are
+// over.
 func (e *Engine) Advance(now time.Duration, emit func(Event)) {
 	e.reject(now, emit)
 	for {
@@ -337,8 +339,9 @@ func (a *Account) countOverflow(s *seq) {
 	}
 }
 
-// ShareContext makes the engine fail all running requests when they outgrow its memory, as llama.cpp does where slots share one
-// context. No request then waits for memory, or is preempted. Call it before the first Submit.
+// ShareContext makes the engine fail all running requests when they outgrow its memory, as
+// llama.cpp does where slots share one context. No request then waits for memory, or is preempted.
+// Call it before the first Submit.
 func (e *Engine) ShareContext() { e.sharesContext = true }
 
 // overflow fails the running requests, and empties the step that was being planned for them.
@@ -363,25 +366,26 @@ type Request struct {
 	// ID identifies the request in events and in Cancel; the caller keeps it unique among live
 	// requests.
 	ID uint64
-	// Blocks are the chained hashes of the prompt's full blocks, BlockTokens tokens each. Tokens beyond len(Blocks) blocks are
-	// computed but never cached.
+	// Blocks are the chained hashes of the prompt's full blocks, BlockTokens tokens each. Tokens
+	// beyond len(Blocks) blocks are computed but never cached.
 	Blocks []uint64
-	// OutputBlocks continue the chain: hash i belongs to block PromptTokens/BlockTokens + i, which
-	// the response fills. A follow-up that repeats the prompt and the response hits these blocks.
-	// Without the hashes, the response's blocks are dropped when the request ends.
+	// OutputBlocks continue the chain: hash i is of block PromptTokens/BlockTokens + i, which the answer completes. A follow-up
+	// that repeats the prompt and the response hits these blocks. Without the hashes, the
+	// response's blocks are dropped when the request ends.
 	OutputBlocks []uint64
 	PromptTokens int
 	OutputTokens int
 	// Anew forces the whole prompt to be computed, even if it is cached. Its blocks are still
 	// cached as usual.
 	Anew bool
-	// Fetched is how many leading prompt tokens have arrived from another engine, and need not be computed.
+	// Fetched is how many leading prompt tokens have arrived from another engine, and need not be
+	// computed.
 	Fetched int
 	// Owner selects the Account to which the request is charged. The engine never deletes an
 	// account.
 	Owner string
-	// Ref is any value that the caller wants back. The engine does not read it, and copies it into the Changes that store the request's
-	// blocks (see Watch).
+	// Ref is any value that the caller wants back. The engine does not read it, and copies it into
+	// the Changes that store the request's blocks (see Watch).
 	Ref any
 }
 
@@ -471,7 +475,8 @@ const (
 	Token
 	// Done is the end of a request; the tokens not yet reported are in Tokens.
 	Done
-	// Rejected is the end of a request that can never fit in the cache, or that ran when a shared context overflowed.
+	// Rejected is the end of a request that can never fit in the cache, or that ran when a shared
+	// context overflowed.
 	Rejected
 )
 

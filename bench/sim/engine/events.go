@@ -75,7 +75,8 @@ func (a *announcer) tell(_ time.Duration, changes []Change) {
 // medium is what an engine calls the GPU's memory.
 const medium = "GPU"
 
-// GroupKind returns what vLLM's events call the attention of a group, numbered as in Change, and its window in tokens or 0.
+// GroupKind returns what vLLM's events call the attention of a group, numbered as in Change, and
+// its window in tokens or 0.
 func (c Checkpoints) GroupKind(group, blockTokens int) (kind string, window int) {
 	switch {
 	case group == 0:

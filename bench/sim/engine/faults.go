@@ -131,7 +131,8 @@ func (c *call) discardBody() {
 	_ = c.decode(&ignored)
 }
 
-// pause waits, and reports whether the client has left meanwhile. If the engine stops, it aborts the handler by a panic.
+// pause waits, and reports whether the client has left meanwhile. If the engine stops, it aborts
+// the handler by a panic.
 func (c *call) pause(d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

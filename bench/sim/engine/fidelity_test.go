@@ -97,8 +97,8 @@ func (r *cacheRecording) differences(cached []int) (n int) {
 	return n
 }
 
-// bench/lab/e2e/record_cache.py makes the recordings of vLLM 0.36, and `make cache-fidelity` runs it on seeds that testdata
-// lacks.
+// bench/lab/e2e/record_cache.py makes the recordings of vLLM 0.36, and `make cache-fidelity` runs
+// it on seeds that testdata lacks.
 func TestCacheHitsAsRecordedOfVLLM(t *testing.T) {
 	for _, r := range readRecordings(t) {
 		cfg, total := r.server(t), len(r.Requests)

@@ -6,9 +6,10 @@ import (
 	"time"
 )
 
-// Lockstep joins data-parallel ranks that share a model's experts, and so begin and end every step together. A long prompt on one
-// rank then delays the tokens of all. The ranks may belong to several servers, which must have the same Speedup. A rank takes part
-// from its server's Start until its end. The zero value is ready for use.
+// Lockstep joins data-parallel ranks that share a model's experts, and so begin and end every step
+// together. A long prompt on one rank then delays the tokens of all. The ranks may belong to
+// several servers, which must have the same Speedup. A rank takes part from its server's Start
+// until its end. The zero value is ready for use.
 type Lockstep struct {
 	// Shared is the part of a rank's work that spreads evenly over all ranks, from 0 to 1. For the
 	// rest of the work, all ranks wait for the slowest one. With 0.5, two ranks whose steps would
@@ -40,7 +41,8 @@ func (l *Lockstep) leave(d *driver) {
 	l.ranks = slices.DeleteFunc(l.ranks, func(other *driver) bool { return other == d })
 }
 
-// next returns when the running step ends or the next one begins, and false if all ranks are idle. The caller holds mu.
+// next returns when the running step ends or the next one begins, and false if all ranks are idle.
+// The caller holds mu.
 func (l *Lockstep) next() (at time.Duration, ok bool) {
 	if l.stepping {
 		return l.stepEnd, true
@@ -64,7 +66,8 @@ func (l *Lockstep) advance(now time.Duration) {
 	}
 }
 
-// beginStep finishes each rank's step and plans its next one. A rank without requests runs an empty step, as in vLLM.
+// beginStep finishes each rank's step and plans its next one. A rank without requests runs an empty
+// step, as in vLLM.
 func (l *Lockstep) beginStep(at time.Duration) {
 	var longest, mean float64
 	l.stepping = false

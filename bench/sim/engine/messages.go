@@ -94,7 +94,8 @@ func (m anthropicMessage) turns() ([]message, error) {
 	return turns, nil
 }
 
-// demanded returns the tool that tool_choice makes the model call, or nil. For "any" that is the first tool.
+// demanded returns the tool that tool_choice makes the model call, or nil. For "any" that is the
+// first tool.
 func (q *messagesRequest) demanded() (*tool, error) {
 	switch {
 	case q.ToolChoice == nil:
@@ -145,7 +146,7 @@ func (c *call) messagesGeneration(q *messagesRequest) (generationRequest, error)
 	if w.tool, err = q.demanded(); err != nil {
 		return generationRequest{}, err
 	}
-	// In a scripted session, the user's text decides which tool the answer calls.
+	// In a scripted session, the user's text decides which tool the response calls.
 	c.follow(&w, conv.messages, q.Tools)
 	return w, c.checkLength(len(w.prompt), w.maxTokens)
 }
@@ -169,7 +170,8 @@ type anthropicReply struct {
 	job   *job
 }
 
-// anthropicUsage counts as Anthropic does: tokens read from the cache are not among the input tokens.
+// anthropicUsage counts as Anthropic does: tokens read from the cache are not among the input
+// tokens.
 type anthropicUsage struct {
 	InputTokens   int `json:"input_tokens"`
 	OutputTokens  int `json:"output_tokens"`

@@ -26,7 +26,8 @@ type transferCounts struct {
 	tokens, failed atomic.Uint64
 }
 
-// transferFamilies are the metrics of vLLM's KV connector. They are counted for the whole server and shown at the first rank.
+// transferFamilies are the metrics of vLLM's KV connector. They are counted for the whole server
+// and shown at the first rank.
 func (s *Server) transferFamilies(r *rank) []family {
 	if s.cfg.Transfer.Fabric == nil {
 		return nil

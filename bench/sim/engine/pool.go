@@ -26,8 +26,8 @@ type pool struct {
 // none ends a list of blocks.
 const none int32 = -1
 
-// block is one unit of cache memory. It is held by refs requests, or idle. An idle block that is cached waits in the LRU list, any
-// other in the list of spare ones.
+// block is one unit of cache memory. It is held by refs requests, or idle. An idle block that is
+// cached waits in the LRU list, any other in the list of spare ones.
 type block struct {
 	hash       uint64
 	refs       int32
@@ -71,8 +71,8 @@ func (p *pool) leading(chain []uint64) int {
 	return len(chain)
 }
 
-// find appends the cached blocks at the head of the chain, up to limit, and counts those that no request holds: pinning them uses
-// up free blocks too.
+// find appends the cached blocks at the head of the chain, up to limit, and counts those that no
+// request holds: pinning them uses up free blocks too.
 func (p *pool) find(list []int32, chain []uint64, limit int) (found []int32, idle int) {
 	for _, h := range chain[:min(limit, len(chain))] {
 		i, ok := p.lookup(h)

@@ -20,7 +20,8 @@ import (
 // Steps may be too short by the same factor. The simulated tokens per second are within a tenth of
 // llm-d's for 70b, and a tenth to a third higher for 32b.
 //
-// All costs but PairPicos are whole nanoseconds, so a run of decode steps has an exact sum and may be skipped over.
+// All costs but PairPicos are whole nanoseconds, so a run of decode steps has an exact sum and may
+// be skipped over.
 type Profile struct {
 	// Name is the short name that ProfileNamed takes.
 	Name string
@@ -32,7 +33,8 @@ type Profile struct {
 	DecodeStep time.Duration
 	// PerPromptToken is the matrix work of one prompt token.
 	PerPromptToken time.Duration
-	// PairPicos is the attention work of one prompt token against one earlier token, in picoseconds.
+	// PairPicos is the attention work of one prompt token against one earlier token, in
+	// picoseconds.
 	PairPicos int64
 	// PerSeq is what each decoding sequence adds to a step: sampling and bookkeeping.
 	PerSeq time.Duration
@@ -43,12 +45,14 @@ type Profile struct {
 	// HTTP, templating, tokenizing, the hop to the engine process. It delays a request but does not
 	// occupy the engine.
 	Overhead time.Duration
-	// OverheadPerToken is added to Overhead for each token of the prompt, cached or not: all of them are sent, parsed and tokenized.
+	// OverheadPerToken is added to Overhead for each token of the prompt, cached or not: all of
+	// them are sent, parsed and tokenized.
 	OverheadPerToken time.Duration
 
 	// PerLoadedToken is what each token from a CPU tier adds to the step in which its load begins.
 	PerLoadedToken time.Duration
-	// TierBytesPerSecond is the speed of the link to a CPU tier, for callers of Engine.SetLoadRate. It is 0 if it is unknown.
+	// TierBytesPerSecond is the speed of the link to a CPU tier, for callers of Engine.SetLoadRate.
+	// It is 0 if it is unknown.
 	TierBytesPerSecond float64
 	// TierAsVLLM makes the CPU tier behave like vLLM 0.28's. It stores only prompts, and their LRU
 	// age counts from the request's start. A request loads only once it has its GPU blocks, and
@@ -65,7 +69,8 @@ type Profile struct {
 	BlockTokens int
 	// MaxBatchedTokens is the token budget of one step; a longer prompt is computed in chunks.
 	MaxBatchedTokens int
-	// MaxChunkTokens caps one prompt's share of a step, as vLLM's --long-prefill-token-threshold does. 0 is no cap.
+	// MaxChunkTokens caps one prompt's share of a step, as vLLM's --long-prefill-token-threshold
+	// does. 0 is no cap.
 	MaxChunkTokens int
 	// MaxSeqs is how many requests run at once.
 	MaxSeqs int
@@ -214,8 +219,9 @@ func (p Profile) decodeCost(tokens, kv int) time.Duration {
 	return p.DecodeStep + time.Duration(tokens)*p.PerSeq + time.Duration(kv)*p.PerKVToken
 }
 
-// ProfileQwen3Coder480B is Qwen3-Coder-480B in vLLM 0.28 on eight B200. Its steps and sizes come from the llm-d project's calibration
-// of one such engine ("The KV Cache-Miss Tax", 2026-11-24). make gpu-fleet compares it with that project's runs of six.
+// ProfileQwen3Coder480B is Qwen3-Coder-480B in vLLM 0.28 on eight B200. Its steps and sizes come
+// from the llm-d project's calibration of one such engine ("The KV Cache-Miss Tax", 2026-11-24).
+// make gpu-fleet compares it with that project's runs of six.
 var ProfileQwen3Coder480B = Profile{
 	Name:           "qwen3-coder-480b",
 	PrefillStep:    7300 * time.Microsecond,
@@ -226,9 +232,11 @@ var ProfileQwen3Coder480B = Profile{
 	PairPicos:      277, // a prompt of 131,072 tokens took 5.8 s
 	PerKVToken:     4 * time.Nanosecond,
 	Overhead:       overhead,
-	// Fitted to the median TTFT of the lightest run, 1.16 s. It includes the client's and the router's work.
+	// Fitted to the median TTFT of the lightest run, 1.16 s. It includes the client's and the
+	// router's work.
 	OverheadPerToken: 7500 * time.Nanosecond,
-	// Estimated from the engines' time that the two heaviest runs leave unexplained. It did not carry over to a second fleet.
+	// Estimated from the engines' time that the two heaviest runs leave unexplained. It did not
+	// carry over to a second fleet.
 	PerLoadedToken:     2500 * time.Nanosecond,
 	TierBytesPerSecond: 200e9, // assumed: 25 GB/s for each GPU
 	TierAsVLLM:         true,
@@ -239,12 +247,13 @@ var ProfileQwen3Coder480B = Profile{
 	MaxSeqs:            64,
 }
 
-// The profiles below are fitted to tables of steps that NVIDIA's aiconfigurator-core 0.12.0 computes from kernels timed on
-// GPUs (copyright NVIDIA Corporation, Apache-2.0). The tables have 1 to 256 sequences, contexts of up to 65,536 tokens, and prompt
-// chunks of up to 8,192. The sizes of the caches are that package's estimates. TestExpertProfilesGiveTheirSourcesSteps has samples.
+// The profiles below are fitted to tables of steps that NVIDIA's aiconfigurator-core 0.12.0
+// computes from kernels timed on GPUs (copyright NVIDIA Corporation, Apache-2.0). The tables have 1
+// to 256 sequences, contexts of up to 65,536 tokens, and prompt chunks of up to 8,192. The sizes of
+// the caches are that package's estimates. TestExpertProfilesGiveTheirSourcesSteps has samples.
 
-// ProfileGPTOSS120B is gpt-oss-120b in vLLM on two H100. Its simulated cache has no sliding windows. A token takes 0.88 to 1.05
-// times as long as in 15 runs of real servers.
+// ProfileGPTOSS120B is gpt-oss-120b in vLLM on two H100. Its simulated cache has no sliding
+// windows. A token takes 0.88 to 1.05 times as long as in 15 runs of real servers.
 var ProfileGPTOSS120B = Profile{
 	Name:             "gpt-oss-120b",
 	PrefillStep:      3800 * time.Microsecond,
@@ -263,7 +272,8 @@ var ProfileGPTOSS120B = Profile{
 	MaxSeqs:          maxSeqs,
 }
 
-// ProfileQwen30B is Qwen3-30B-A3B in FP8, with SGLang's kernels on one H100. It was not compared with real servers.
+// ProfileQwen30B is Qwen3-30B-A3B in FP8, with SGLang's kernels on one H100. It was not compared
+// with real servers.
 var ProfileQwen30B = Profile{
 	Name:             "qwen3-30b",
 	PrefillStep:      3700 * time.Microsecond,
@@ -282,8 +292,8 @@ var ProfileQwen30B = Profile{
 	MaxSeqs:          maxSeqs,
 }
 
-// ProfileDeepSeekV3 is DeepSeek V3 with SGLang's kernels, tensor-parallel on eight H200. A token takes 0.88 to 1.17 times as long
-// as in 15 runs of real servers.
+// ProfileDeepSeekV3 is DeepSeek V3 with SGLang's kernels, tensor-parallel on eight H200. A token
+// takes 0.88 to 1.17 times as long as in 15 runs of real servers.
 var ProfileDeepSeekV3 = Profile{
 	Name:             "deepseek-v3",
 	PrefillStep:      7620 * time.Microsecond,
@@ -326,8 +336,9 @@ var ProfileQwen397B = Profile{
 	Attention:        LinearAttention,
 }
 
-// ProfileDeepSeekV3Rank is one of eight equally busy data-parallel ranks of DeepSeek V3 on eight H200. It is meant for a Lockstep
-// whose Shared is 0.72, the experts' part of its prefill, so ProfileNamed does not offer it.
+// ProfileDeepSeekV3Rank is one of eight equally busy data-parallel ranks of DeepSeek V3 on eight
+// H200. It is meant for a Lockstep whose Shared is 0.72, the experts' part of its prefill, so
+// ProfileNamed does not offer it.
 var ProfileDeepSeekV3Rank = Profile{
 	Name:             "deepseek-v3-rank",
 	PrefillStep:      20_090 * time.Microsecond,

@@ -43,8 +43,9 @@ func TestExpertProfilesGiveTheirSourcesSteps(t *testing.T) {
 	}
 }
 
-// The times are of real servers, from silicon_sample.csv of NVIDIA's aiconfigurator-core 0.12.0. Each client sent one request after
-// another, with lengths that are taken to be 80 to 100 % of the stated ones.
+// The times are of real servers, from silicon_sample.csv of NVIDIA's aiconfigurator-core 0.12.0.
+// Each client sent one request after another, with lengths that are taken to be 80 to 100 % of the
+// stated ones.
 func TestLinearProfileHasTheTimePerTokenOfRealServers(t *testing.T) {
 	for _, run := range []struct {
 		prompt, answer, clients int

@@ -9,9 +9,10 @@ import (
 	"kvca/bench/sim/publish"
 )
 
-// rank is one data-parallel engine behind a server's address. It has its own cache, queue and event sockets. Its driver steps the simulated
-// Engine against the clock, and driver.inspect calls a function under the Engine's lock. Its announcer turns changes of the cache into KV
-// events, which the publisher sends.
+// rank is one data-parallel engine behind a server's address. It has its own cache, queue and event
+// sockets. Its driver steps the simulated Engine against the clock, and driver.inspect calls a
+// function under the Engine's lock. Its announcer turns changes of the cache into KV events, which
+// the publisher sends.
 type rank struct {
 	driver    *driver
 	announcer *announcer                        // nil: events are off

@@ -122,7 +122,7 @@ func (c *call) responsesGeneration(q *responsesRequest, turns []message) (genera
 	if w.tool, err = requiredTool(q.Tools, q.ToolChoice); err != nil {
 		return generationRequest{}, err
 	}
-	// In a scripted session, the user's text decides which tool the answer calls.
+	// In a scripted session, the user's text decides which tool the response calls.
 	c.follow(&w, conv.messages, q.Tools)
 	return w, c.checkLength(len(w.prompt), w.maxTokens)
 }
@@ -194,7 +194,8 @@ type responsePart struct {
 	Annotations []any  `json:"annotations"`
 }
 
-// object returns the response with a status. A stream that was aborted before its first token has no output, as in vLLM.
+// object returns the response with a status. A stream that was aborted before its first token has
+// no output, as in vLLM.
 func (a *responsesReply) object(status string) responseObject {
 	o := responseObject{
 		ID: a.id, Object: "response", CreatedAt: a.created, Status: status, Model: a.model, Output: []any{}, ParallelToolCalls: true,
@@ -232,7 +233,8 @@ func (a *responsesReply) part(text string) responsePart {
 	return responsePart{Type: "output_text", Text: text, Annotations: []any{}}
 }
 
-// keep remembers the finished response for previous_response_id, unless the client does not want that.
+// keep remembers the finished response for previous_response_id, unless the client does not want
+// that.
 func (a *responsesReply) keep() responseObject {
 	o := a.object("completed")
 	if a.q.Store == nil || *a.q.Store {
@@ -311,7 +313,8 @@ const (
 	maxStoredBytes = 64 << 20
 )
 
-// stored is a response with the conversation up to its end. Conversations share their earlier turns, but each is charged in full.
+// stored is a response with the conversation up to its end. Conversations share their earlier
+// turns, but each is charged in full.
 type stored struct {
 	object responseObject
 	turns  []message

@@ -71,7 +71,8 @@ func (e *Engine) decode(b *batch, s *seq) bool {
 	return true
 }
 
-// schedule gives a running request its part of the step. It returns false if too few blocks are free.
+// schedule gives a running request its part of the step. It returns false if too few blocks are
+// free.
 func (e *Engine) schedule(b *batch, s *seq) bool {
 	if s.decoding() {
 		return e.decode(b, s)

@@ -61,11 +61,13 @@ type ServerConfig struct {
 	// context. Responses keep vLLM's fields. It cannot be combined with SGLang, Ranks, a CPU tier,
 	// Attention, Checkpoints or Events.
 	LlamaCpp bool
-	// Attention gives the model linear attention or sliding windows, with the cache, metrics and events that the engine has for such
-	// a model. Profile.KVTokens is then the size that the engine logs, so what fits with full attention still fits. In vLLM, linear
-	// attention has the blocks of Profile.States. See Attention.InVLLM and Attention.InSGLang.
+	// Attention gives the model linear attention or sliding windows, with the cache, metrics and
+	// events that the engine has for such a model. Profile.KVTokens is then the size that the
+	// engine logs, so what fits with full attention still fits. In vLLM, linear attention has the
+	// blocks of Profile.States. See Attention.InVLLM and Attention.InSGLang.
 	Attention Attention
-	// Checkpoints describes such layers in detail, in place of Attention. Profile.KVTokens is then the pool of all groups.
+	// Checkpoints describes such layers in detail, in place of Attention. Profile.KVTokens is then
+	// the pool of all groups.
 	Checkpoints Checkpoints
 	// NoKVCache gives the server vLLM's metrics for a model such as BERT: one block, which is never
 	// in use. Profile.KVTokens should hold a few steps' tokens.
@@ -118,7 +120,8 @@ func (c *ServerConfig) layout() Layout {
 	return Layout{Profile: c.Profile, Checkpoints: c.Checkpoints, MaxModelLen: c.MaxModelLen}
 }
 
-// Server is a simulated engine behind the HTTP API of vLLM's server. Start it before it takes requests and close it after.
+// Server is a simulated engine behind the HTTP API of vLLM's server. Start it before it takes
+// requests and close it after.
 type Server struct {
 	cfg        ServerConfig
 	engineUnit int // tokens in a block of the cache
@@ -321,7 +324,8 @@ func (s *Server) addPlainRoutes(mux *http.ServeMux) {
 	})
 }
 
-// clearIfIdle drops the cache of each rank that runs no request, and reports whether that was all of them.
+// clearIfIdle drops the cache of each rank that runs no request, and reports whether that was all
+// of them.
 func (s *Server) clearIfIdle() bool {
 	cleared := 0
 	s.Inspect(func(e *Engine) {

@@ -106,7 +106,7 @@ func portOf(address string) int {
 	return port
 }
 
-// loads answers GET /v1/loads.
+// loads serves GET /v1/loads.
 func (c *call) loads() (any, error) {
 	var loads []any
 	for i, r := range c.s.ranks {
@@ -119,8 +119,8 @@ func (c *call) loads() (any, error) {
 	return map[string]any{"version": sglangVersion, "process_start_time": c.s.born.Unix(), "loads": loads}, nil
 }
 
-// shareCachedTokens gives each choice the hits of the last one. SGLang caches a prompt before it runs several choices, so even a
-// new prompt is reported as cached.
+// shareCachedTokens gives each choice the hits of the last one. SGLang caches a prompt before it
+// runs several choices, so even a new prompt is reported as cached.
 func shareCachedTokens(jobs []*job) {
 	for i := len(jobs) - 2; i >= 0; i-- {
 		if next := jobs[i+1]; next.digest == jobs[i].digest {

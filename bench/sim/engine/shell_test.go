@@ -12,7 +12,8 @@ import (
 	"time"
 )
 
-// started returns a running server that ends with the test. In a synctest bubble it runs in virtual time.
+// started returns a running server that ends with the test. In a synctest bubble it runs in virtual
+// time.
 func started(t *testing.T, cfg ServerConfig) *Server {
 	t.Helper()
 	s := NewServer(cfg)

@@ -18,7 +18,8 @@ const (
 	minKeptShare  = 0.5 // if a smaller fraction of a slot's prompt would be kept, the prompt is saved first
 )
 
-// bestMatch returns the first of the prompts that share most leading blocks with chain, and how many.
+// bestMatch returns the first of the prompts that share most leading blocks with chain, and how
+// many.
 func bestMatch(prompts [][]uint64, chain []uint64) (index, blocks int) {
 	for i, prompt := range prompts {
 		n := 0

@@ -26,7 +26,8 @@ const (
 	// requests and passes /health. A new request gets 500, or is aborted before any output if its
 	// prompt is token ids. Requests that outlast the timeout hang.
 	TerminateGracefully StopWay = "terminate-gracefully"
-	// KillCore is SIGKILL of the engine core. The API server notices after 150 ms, and ends every request with an internal error.
+	// KillCore is SIGKILL of the engine core. The API server notices after 150 ms, and ends every
+	// request with an internal error.
 	KillCore StopWay = "kill-core"
 	// KillAll is SIGKILL of all processes. Every connection breaks.
 	KillAll StopWay = "kill-all"
@@ -43,8 +44,8 @@ type StopConfig struct {
 	Way StopWay
 	// ShutdownTimeout is how long TerminateGracefully lets requests go on; 5 s by default.
 	ShutdownTimeout time.Duration
-	// KillAfter is when a supervisor kills what is left, counted from the signal; 30 s by default, as in Kubernetes. Until then a
-	// request that hangs keeps its connection.
+	// KillAfter is when a supervisor kills what is left, counted from the signal; 30 s by default,
+	// as in Kubernetes. Until then a request that hangs keeps its connection.
 	KillAfter time.Duration
 }
 
@@ -54,8 +55,8 @@ const (
 	idlePoll       = 10 * time.Millisecond  // between two checks whether the last request has ended
 )
 
-// Stop ends the engine in one of vLLM's ways. door is the HTTP server that serves s. Stop closes its port when vLLM would, and open
-// connections last until their requests end.
+// Stop ends the engine in one of vLLM's ways. door is the HTTP server that serves s. Stop closes
+// its port when vLLM would, and open connections last until their requests end.
 //
 // Stop returns when the engine's process would have ended: with its last connection, after
 // KillAfter, or when ctx ends or Close is called. Both s and door are closed then. To simulate a

@@ -67,7 +67,8 @@ func (g *stopRig) stop(cfg StopConfig) <-chan time.Duration {
 	return took
 }
 
-// send returns a function that waits for the outcome: "STATUS BODY", with "<cut>" where the connection broke or was refused.
+// send returns a function that waits for the outcome: "STATUS BODY", with "<cut>" where the
+// connection broke or was refused.
 func (g *stopRig) send(path string, body m) func() string {
 	method, payload := http.MethodGet, []byte(nil)
 	if body != nil {

@@ -54,12 +54,14 @@ func (e *Engine) Offload(blocks int) {
 	e.offloaded = &tier{newPool(max(blocks, 1)), func(hash uint64, group uint8) { e.journal.offloadChange(OffloadRemoved, hash, group) }}
 }
 
-// ShareOffload makes the engine use the tier of another engine, as with one KV store for a fleet. One goroutine must run both
-// engines, and only the other one reports the tier's changes. Call it before the first Submit.
+// ShareOffload makes the engine use the tier of another engine, as with one KV store for a fleet.
+// One goroutine must run both engines, and only the other one reports the tier's changes. Call it
+// before the first Submit.
 func (e *Engine) ShareOffload(other *Engine) { e.offloaded = other.offloaded }
 
-// SetLoadRate sets the bytes a second at which a request loads from the CPU tier; at 0, the default, it takes no time. As in vLLM,
-// the request waits for its blocks while the engine works on others.
+// SetLoadRate sets the bytes a second at which a request loads from the CPU tier; at 0, the
+// default, it takes no time. As in vLLM, the request waits for its blocks while the engine works on
+// others.
 func (e *Engine) SetLoadRate(bytesPerSecond float64) { e.loadRate = bytesPerSecond }
 
 // CachedInTier is how many blocks at the head of a chain the CPU tier has, up to a checkpoint if
@@ -79,7 +81,8 @@ func (e *Engine) LoadTime(tokens int) time.Duration {
 	return time.Duration(float64(tokens*e.p.TokenBytes) / e.loadRate * float64(time.Second))
 }
 
-// loadOnArrival returns how long a request that arrives now waits for the CPU tier, before it joins the queue.
+// loadOnArrival returns how long a request that arrives now waits for the CPU tier, before it joins
+// the queue.
 func (e *Engine) loadOnArrival(r *Request) time.Duration {
 	if e.offloaded == nil || e.p.TierAsVLLM || r.Anew {
 		return 0
@@ -102,7 +105,8 @@ func (e *Engine) beginLoad(b *batch, s *seq) (waits bool) {
 	return true
 }
 
-// touchOffloaded marks the prompt of s as used in the CPU tier, so that its end is evicted before its head.
+// touchOffloaded marks the prompt of s as used in the CPU tier, so that its end is evicted before
+// its head.
 func (e *Engine) touchOffloaded(s *seq) {
 	if e.offloaded == nil {
 		return

@@ -8,8 +8,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// withEvictedPrompts returns an engine whose tier has the prompts 1 and 2 of five blocks each, and whose GPU has neither. Loading one
-// takes a second.
+// withEvictedPrompts returns an engine whose tier has the prompts 1 and 2 of five blocks each, and
+// whose GPU has neither. Loading one takes a second.
 func withEvictedPrompts(change func(*Profile)) *Engine {
 	e := New(with(with(flat, func(p *Profile) { p.TokenBytes = 1 }), change))
 	e.Offload(100)

@@ -169,7 +169,8 @@ func (c *call) previewMessages() error {
 	return c.whole(c.preview(c.id("chatcmpl-"), w, sampling{Stream: q.Stream, CacheSalt: &q.CacheSalt}))
 }
 
-// previewResponse renders a request of the Responses API. The renderer does not know stored responses.
+// previewResponse renders a request of the Responses API. The renderer does not know stored
+// responses.
 func (c *call) previewResponse() error {
 	var q responsesRequest
 	if err := c.decode(&q); err != nil {

@@ -10,10 +10,12 @@ import (
 	"kvca/state/ring"
 )
 
-// tokenBytes is how much text a token of the simulated tokenizer holds. English averages about that in real ones.
+// tokenBytes is how much text a token of the simulated tokenizer holds. English averages about that
+// in real ones.
 const tokenBytes = 4
 
-// tokens are ids. The id of a piece of text is its bytes, little endian, padded with zeros, so that ids turn back into text.
+// tokens are ids. The id of a piece of text is its bytes, little endian, padded with zeros, so that
+// ids turn back into text.
 type tokens []uint32
 
 // appendText appends the tokens of a text. Each token has four bytes, except that the last one may

@@ -132,7 +132,8 @@ func (c *call) failTransfer() error {
 	return errTransfer
 }
 
-// await waits at most limit for event to be closed, and reports whether it was. It fails if the client leaves or the engine stops.
+// await waits at most limit for event to be closed, and reports whether it was. It fails if the
+// client leaves or the engine stops.
 func (c *call) await(event <-chan struct{}, limit time.Duration) (bool, error) {
 	timer := time.NewTimer(limit)
 	defer timer.Stop()
@@ -170,7 +171,8 @@ const leaseFormat = `{"do_remote_prefill":true,"do_remote_decode":false,"remote_
 	`"remote_num_tokens":%d,"remote_blocks_expiry_time":123456.78900000001,"remote_lease_extension":20.0,` +
 	`"remote_registration_generation":1,"transfer_mode":%q,"remote_prefill_cached_tokens":%d,"sim_unknown":9007199254740993}`
 
-// pushTimeout is how long a decode engine waits for a push that never comes. vLLM 0.32 waits even longer.
+// pushTimeout is how long a decode engine waits for a push that never comes. vLLM 0.32 waits even
+// longer.
 const pushTimeout = 480 * time.Second
 
 // receiveVLLMLeg parses body as a leg. It returns nil for a plain request.
@@ -276,7 +278,8 @@ func (f *Fabric) hold(id string, l *lease) {
 	f.leases[id] = l
 }
 
-// claimLease takes a lease out of the fabric, or returns nil. A claimed lease does not expire: the decode engine renews it.
+// claimLease takes a lease out of the fabric, or returns nil. A claimed lease does not expire: the
+// decode engine renews it.
 func (f *Fabric) claimLease(id string) *lease {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -501,8 +504,8 @@ const (
 type FabricConfig struct {
 	// Protocol is what all its engines speak; NIXLPull by default.
 	Protocol Protocol
-	// Lease is how long a vLLM prefill engine keeps blocks for the decode leg; 30 s by default. Gateways count on this time, so
-	// ServerConfig.Speedup does not shorten it.
+	// Lease is how long a vLLM prefill engine keeps blocks for the decode leg; 30 s by default.
+	// Gateways count on this time, so ServerConfig.Speedup does not shorten it.
 	Lease time.Duration
 	// TokensPerSecond is the rate of one transfer in simulated time; 100,000 by default.
 	TokensPerSecond float64
@@ -554,8 +557,9 @@ func (f *Fabric) Stats() FabricStats {
 	return stats
 }
 
-// Check returns the violations so far, and an error for legs that still wait. Call it when all requests have ended. A lease that
-// is still held is no violation, since a client may leave between the legs: Stats has their number.
+// Check returns the violations so far, and an error for legs that still wait. Call it when all
+// requests have ended. A lease that is still held is no violation, since a client may leave between
+// the legs: Stats has their number.
 func (f *Fabric) Check() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -32,8 +32,9 @@ const givenError = 0.02
 // BatchSpeeds is the value of --batch-speeds.
 type BatchSpeeds []BatchSpeed
 
-// ParseBatchSpeeds reads a list such as "16=61.2,64=40,16x8000=52", whose last item is for contexts of 8,000 tokens.
-// It returns nil for "". Its error names the first item that is malformed or out of bounds.
+// ParseBatchSpeeds reads a list such as "16=61.2,64=40,16x8000=52", whose last item is for contexts
+// of 8,000 tokens. It returns nil for "". Its error names the first item that is malformed or out
+// of bounds.
 func ParseBatchSpeeds(text string) (list BatchSpeeds, err error) {
 	if text == "" {
 		return nil, nil

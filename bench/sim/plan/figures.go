@@ -18,7 +18,8 @@ type Figures struct {
 	// HitRate is the cached share of the prompt tokens, and ComputedTokens the rest.
 	HitRate        float64 `json:"hit_rate"`
 	ComputedTokens int     `json:"computed_tokens"`
-	// TierHitRate is the share of the prompt tokens that came from a CPU tier. Only a simulation knows it.
+	// TierHitRate is the share of the prompt tokens that came from a CPU tier. Only a simulation
+	// knows it.
 	TierHitRate float64 `json:"tier_hit_rate,omitempty"`
 	// These are 0 if no response was streamed.
 	TTFTMean float64 `json:"ttft_mean_s"`

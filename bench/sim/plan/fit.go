@@ -111,12 +111,14 @@ type Fit struct {
 	// Config has no Backends if their number is unknown.
 	Config  sim.Config
 	Sources Sources
-	// Match is good, poor or unknown. Recorded and Simulated are zero if the recording could not be replayed.
+	// Match is good, poor or unknown. Recorded and Simulated are zero if the recording could not be
+	// replayed.
 	Match               string
 	Recorded, Simulated Figures
 	// Notes tell the user what is assumed, and what can't be trusted.
 	Notes []string
-	// LacksTier says that the engines have no CPU tier, and that the recording has more hits than their cache explains.
+	// LacksTier says that the engines have no CPU tier, and that the recording has more hits than
+	// their cache explains.
 	LacksTier bool
 
 	// start is the profile before any fitting. played is the part of the recording that is
@@ -132,7 +134,8 @@ type Fit struct {
 	// overloaded means that most recorded requests were queued. The batches were then full, and
 	// reveal little about other loads.
 	overloaded bool
-	// needsCosts says that the prompts are long, or that the engines have a CPU tier. Their speeds then come from fitCosts.
+	// needsCosts says that the prompts are long, or that the engines have a CPU tier. Their speeds
+	// then come from fitCosts.
 	needsCosts bool
 	// fittedToStalls says that the prefill speed comes from fitOverloaded.
 	fittedToStalls bool
@@ -155,8 +158,8 @@ type Fit struct {
 	alternatives []engine.Profile
 }
 
-// NewFit fits engines to a recording: to the peak of the longest part in which the fleet kept its size. It fails
-// for an unknown profile, if ctx ends, or with the errors of sim.Run.
+// NewFit fits engines to a recording: to the peak of the longest part in which the fleet kept its
+// size. It fails for an unknown profile, if ctx ends, or with the errors of sim.Run.
 func NewFit(ctx context.Context, r *recording.Recording, e Engines, progress *Progress) (*Fit, error) {
 	f, err := fitEngines(&simulator{ctx: ctx, progress: progress}, r, e, true)
 	if err != nil || !f.isGuessedHybrid() || f.hitError() <= hitTolerance {
@@ -176,7 +179,8 @@ func fitEngines(s *simulator, r *recording.Recording, e Engines, guessAttention 
 	fleet.Engines = cmp.Or(e.Count, fleet.Engines)
 	lines = slices.DeleteFunc(slices.Clone(lines), func(l *recording.Line) bool { return l.Unanswered != "" })
 	f := &Fit{Match: "unknown", longest: r.LongestRequest() + roundingTokens}
-	// Only such a recording can be replayed. For any other, f.recorded stays nil, and nothing is fitted.
+	// Only such a recording can be replayed. For any other, f.recorded stays nil, and nothing is
+	// fitted.
 	if len(lines) > 0 && fleet.Engines > 0 && r.HasCachedTokens && !e.Unfitted {
 		lines = recording.Peak(lines)
 		lines = recording.Densest(lines, maxRequests(lines, fleet.Engines))
@@ -224,7 +228,8 @@ func (f *Fit) describeFleet(fleet recording.Fleet, lines []*recording.Line) {
 	}
 }
 
-// chooseSpeeds sets the profile to start from, with the given speeds and a first guess at the others.
+// chooseSpeeds sets the profile to start from, with the given speeds and a first guess at the
+// others.
 func (f *Fit) chooseSpeeds(e Engines) (err error) {
 	f.Sources.Prefill, f.Sources.Decode = assumed, assumed
 	var promptToken, outputToken float64 // seconds

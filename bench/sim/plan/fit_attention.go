@@ -47,9 +47,11 @@ var attentionWords = map[engine.Attention]string{
 // neither the user nor the engines specify the kind of attention, a recording's cached tokens can
 // show it in two ways:
 //
-//   - Hits of 1,088, 1,632 and 3,264 tokens are whole blocks of 544. Only linear attention has such large blocks.
-//   - The second question about a document "forks" from the middle of the first one's prompt. With full attention it hits if it reaches
-//     the same engine. A hybrid has no checkpoint there yet, so no such question ever hits.
+//   - Hits of 1,088, 1,632 and 3,264 tokens are whole blocks of 544. Only linear attention has such
+//     large blocks.
+//   - The second question about a document "forks" from the middle of the first one's prompt. With
+//     full attention it hits if it reaches the same engine. A hybrid has no checkpoint there yet,
+//     so no such question ever hits.
 type hitPattern struct {
 	// blockTokens is the linear-attention block size that the hits indicate, or 0 for none.
 	blockTokens int
@@ -223,8 +225,8 @@ func (f *Fit) statesFillCache(tokens int) bool {
 	return f.attention() != engine.FullAttention && tokens > 0 && float64(f.batchTokens()) >= statesFullShare*float64(tokens)
 }
 
-// stepsPerPrompt returns how many steps the engines take for a recorded prompt. With linear attention, vLLM ends a step at the prompt's
-// last whole block, to save the state there.
+// stepsPerPrompt returns how many steps the engines take for a recorded prompt. With linear
+// attention, vLLM ends a step at the prompt's last whole block, to save the state there.
 func (f *Fit) stepsPerPrompt() float64 {
 	if f.attention() != engine.LinearAttention || f.Config.SGLang {
 		return 1
@@ -265,7 +267,8 @@ func (f *Fit) describeAttention() string {
 	}
 }
 
-// TryAttention gives the fitted engines another kind of attention, and keeps their speeds and the size that they log.
+// TryAttention gives the fitted engines another kind of attention, and keeps their speeds and the
+// size that they log.
 func (f *Fit) TryAttention(kind engine.Attention) {
 	f.Config.Layout = sim.Layout(kind)
 	f.Sources.Layout = given

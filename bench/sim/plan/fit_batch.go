@@ -25,7 +25,8 @@ const (
 	// fullCacheShare is the same fraction for tokens. Preempted requests appear to keep running,
 	// which inflates the peak.
 	fullCacheShare = 0.85
-	// queueShare is how many requests, as a share of the peak, must await their first token to count as a queue.
+	// queueShare is how many requests, as a share of the peak, must await their first token to
+	// count as a queue.
 	queueShare = 0.05
 )
 

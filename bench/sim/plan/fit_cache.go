@@ -33,7 +33,8 @@ func (f *Fit) choosePolicy(s *simulator, e Engines) {
 	}
 }
 
-// toldCache returns the size of the GPU cache that is given or reported, as an engine logs it. It is 0 if there is none.
+// toldCache returns the size of the GPU cache that is given or reported, as an engine logs it. It
+// is 0 if there is none.
 func (f *Fit) toldCache(e Engines, fleet recording.Fleet) int {
 	return cmp.Or(e.CacheTokens, f.loggedTokens(fleet.PoolTokens), fleet.GPUTokens)
 }
@@ -77,8 +78,9 @@ func (f *Fit) fitGPUCache(s *simulator) {
 	}
 }
 
-// leastCache returns the smallest size, in tokens, that holds the recorded batch. If no request waited for memory, the
-// simulated ones must not either, so it adds headroom, unless that would give more hits than were recorded.
+// leastCache returns the smallest size, in tokens, that holds the recorded batch. If no request
+// waited for memory, the simulated ones must not either, so it adds headroom, unless that would
+// give more hits than were recorded.
 func (f *Fit) leastCache(s *simulator) int {
 	const headroom = 1.5
 	least, roomy := max(f.longest, f.batchTokens()), int(headroom*float64(f.batchTokens()))

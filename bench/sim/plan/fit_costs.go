@@ -13,7 +13,8 @@ import (
 )
 
 const (
-	// minLengthGap is by how many tokens two groups of prompts must differ, to show a cost that depends on the length.
+	// minLengthGap is by how many tokens two groups of prompts must differ, to show a cost that
+	// depends on the length.
 	minLengthGap = 16_000
 	// unqueuedShare is the TTFT quantile that the costs are read from. In a busy fleet, few
 	// requests find an empty queue.
@@ -32,8 +33,8 @@ const (
 	maxFrontEnd = 30e-6
 	// maxLoadShare is the most that a loaded token may cost, as a share of a computed one.
 	maxLoadShare = 0.5
-	// minEvenDepth and maxEvenDepth bound the depth at which a token's attention costs as much as all its other work. It is 7,600
-	// to 87,000 in the profiles.
+	// minEvenDepth and maxEvenDepth bound the depth at which a token's attention costs as much as
+	// all its other work. It is 7,600 to 87,000 in the profiles.
 	minEvenDepth, maxEvenDepth = 2000, 1e6
 )
 

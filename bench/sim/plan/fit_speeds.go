@@ -19,9 +19,11 @@ const (
 	fasterShare = 0.25
 	// minSpread is how many times as many tokens the large prefills must have as the small ones.
 	minSpread = 1.25
-	// maxDisagreement is the factor by which the halves of a recording may differ in the prefill speed.
+	// maxDisagreement is the factor by which the halves of a recording may differ in the prefill
+	// speed.
 	maxDisagreement = 1.5
-	// noiseChance is about how often noise alone may make the large prefills seem slower than the small ones.
+	// noiseChance is about how often noise alone may make the large prefills seem slower than the
+	// small ones.
 	noiseChance = 1e-5
 	// leastTime replaces a time per token, in seconds, that noise has made 0 or negative.
 	leastTime = 1e-7
@@ -119,8 +121,8 @@ func (all answers) largePrefillsQueued(engines int) bool {
 	return large[len(large)/2:].quantile(fasterShare, crowd) > 1
 }
 
-// nearestProfile returns the profile whose times for one token are closest to these. A time of 0 is unknown.
-// Engines of about the same speeds also slow down alike as their batches grow.
+// nearestProfile returns the profile whose times for one token are closest to these. A time of 0 is
+// unknown. Engines of about the same speeds also slow down alike as their batches grow.
 func nearestProfile(promptToken, outputToken float64) engine.Profile {
 	apart := func(seconds float64, profile time.Duration) float64 {
 		if seconds == 0 {
@@ -230,7 +232,8 @@ const (
 	// waitFactor is the ratio of a TTFT to its longest possible prefill time above which the
 	// request counts as queued.
 	waitFactor = 2
-	// unstalledShare is the quantile of the times per output token that shows a step without prefills.
+	// unstalledShare is the quantile of the times per output token that shows a step without
+	// prefills.
 	unstalledShare = 0.1
 	// stepTolerance is the relative amount by which that time may differ from the recorded one.
 	stepTolerance = 0.02
@@ -292,7 +295,8 @@ func (f *Fit) isWorseThan(other *Fit) bool {
 	return other.mismatch() < f.mismatch()
 }
 
-// descend scales a cost of the profile by a step, down or else up, for as long as that lowers the mismatch.
+// descend scales a cost of the profile by a step, down or else up, for as long as that lowers the
+// mismatch.
 func (f *Fit) descend(s *simulator, step float64, scale func(*engine.Profile, float64)) {
 	for _, factor := range []float64{1 / step, step} {
 		steps := 0

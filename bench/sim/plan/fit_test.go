@@ -118,7 +118,8 @@ func TestStudyGivenDecodeSpeedStillFitsTheOtherCostsOfAThrashingFleet(t *testing
 			misses = append(misses, fmt.Sprintf("seed %d: %s %v", seed+1, f.Match, f.misses()))
 		}
 	}
-	// A replay finds up to 3 % of the tokens cached by chance, which makes about one match in twelve poor.
+	// A replay finds up to 3 % of the tokens cached by chance, which makes about one match in
+	// twelve poor.
 	if len(misses) > 1 {
 		t.Errorf("want three of four matches to be good, got %q", misses)
 	}

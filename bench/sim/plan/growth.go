@@ -23,8 +23,9 @@ type load struct {
 // These are the indexes of a growth's parameters. All but expertsHalf are costs of engine.Profile,
 // as multiples of the step time of a single request.
 const (
-	// perRequest is what each running request adds to a step, and perContextToken what each token of their contexts adds. allExperts is the
-	// cost of reading all experts, 0 for a dense model. expertsHalf is the number of further requests with which a step reads half of them.
+	// perRequest is what each running request adds to a step, and perContextToken what each token
+	// of their contexts adds. allExperts is the cost of reading all experts, 0 for a dense model.
+	// expertsHalf is the number of further requests with which a step reads half of them.
 	perRequest = iota
 	perContextToken
 	allExperts
@@ -64,12 +65,14 @@ func (g *growth) applyTo(p *engine.Profile) {
 
 func (g *growth) hasExperts() bool { return g[allExperts] > 0 }
 
-// stepAt returns a step's time, without the work on prompts, as a multiple of the profile's DecodeStep.
+// stepAt returns a step's time, without the work on prompts, as a multiple of the profile's
+// DecodeStep.
 func (g *growth) stepAt(l load) float64 {
 	return 1 + g[perRequest]*l.requests + g[perContextToken]*l.contextTokens + g[allExperts] - (1-l.promptSteps)*g.unreadExperts(l)
 }
 
-// unreadExperts returns the cost of the experts that a step reads only if it also computes a prompt.
+// unreadExperts returns the cost of the experts that a step reads only if it also computes a
+// prompt.
 func (g *growth) unreadExperts(l load) float64 {
 	if g[expertsHalf] == 0 {
 		return 0
@@ -237,7 +240,8 @@ func (c *comparison) penaltyOf(g growth) (sum float64) {
 	return sum
 }
 
-// speedFactor returns by what factor engines with that growth must be slowed, to have the recorded mean time per token.
+// speedFactor returns by what factor engines with that growth must be slowed, to have the recorded
+// mean time per token.
 func (c *comparison) speedFactor(g growth) float64 {
 	if c.speedIsGiven {
 		return 1
@@ -296,7 +300,8 @@ func (f *Fit) chooseGrowth(e Engines) {
 	}
 }
 
-// fitGrowth gives the engines the growth that explains the recorded times per token best, and keeps the others that explain them.
+// fitGrowth gives the engines the growth that explains the recorded times per token best, and keeps
+// the others that explain them.
 func (f *Fit) fitGrowth(s *simulator) {
 	best, least := *f, math.Inf(1)
 	for round := 0; ; round++ {

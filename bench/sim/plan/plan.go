@@ -1,5 +1,6 @@
-// Package plan sizes a fleet for recorded traffic. It fits the simulator's engines to the recording, and
-// then searches the number of engines and of users that meet the targets. Equal input gives equal results.
+// Package plan sizes a fleet for recorded traffic. It fits the simulator's engines to the
+// recording, and then searches the number of engines and of users that meet the targets. Equal
+// input gives equal results.
 //
 // The package uses these terms. A line is one recorded request, and an answer is a response with
 // its times and token counts. A profile is a simulated engine's costs and sizes. A step is one
@@ -104,7 +105,8 @@ type Plan struct {
 	// Requests and Seconds describe the part of the recording that was simulated.
 	Requests int     `json:"requests"`
 	Seconds  float64 `json:"duration_s"`
-	// From and To say when that part was, in the form of the flags. They are empty for agent sessions.
+	// From and To say when that part was, in the form of the flags. They are empty for agent
+	// sessions.
 	From string `json:"from,omitempty"`
 	To   string `json:"to,omitempty"`
 	// FileRequests is the number of requests for the model in the whole file.
@@ -129,7 +131,8 @@ type Plan struct {
 	// Reachable is nil unless no fleet meets the targets. It then holds the relaxed targets for
 	// which the setups are sized.
 	Reachable *Targets `json:"reachable_targets,omitempty"`
-	// Setups are the ways to run the fleet that are compared, such as round-robin. The first is always plain KVCA.
+	// Setups are the ways to run the fleet that are compared, such as round-robin. The first is
+	// always plain KVCA.
 	Setups []Setup `json:"setups"`
 	// Range is nil unless the recording does not determine the growth and KVCA's fleet size depends
 	// on it. The setups are then sized for the profile that needs the largest fleet.

@@ -20,7 +20,8 @@ type Setup struct {
 	Today Point `json:"today"`
 	// Needed is the least number of engines that meets the targets, 0 if none does.
 	Needed int `json:"engines_needed"`
-	// Useful is, if Needed is 0, the fleet beyond which more engines gain little. It is 0 if there is none.
+	// Useful is, if Needed is 0, the fleet beyond which more engines gain little. It is 0 if there
+	// is none.
 	Useful int `json:"engines_useful,omitempty"`
 	// Reserve is the number of spare engines to add to Needed or Useful, if that fleet relies on a
 	// busy CPU tier.
@@ -49,7 +50,8 @@ type Point struct {
 	// isStopped means that the run was stopped early because it was certain to miss its targets.
 	// Its throughput is unknown, and given as 1.
 	isStopped bool
-	// withLessTier is the same run with a slightly smaller CPU tier. It is nil unless a search has needed it.
+	// withLessTier is the same run with a slightly smaller CPU tier. It is nil unless a search has
+	// needed it.
 	withLessTier *Point
 }
 

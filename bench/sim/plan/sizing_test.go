@@ -167,7 +167,8 @@ func TestUnreachableTargetIsReportedBeforeTheSearch(t *testing.T) {
 	}
 }
 
-// Each engine computes the shared prompt once, so on a large fleet more than a tenth of the first tokens are late.
+// Each engine computes the shared prompt once, so on a large fleet more than a tenth of the first
+// tokens are late.
 func TestTargetThatOnlyALargeFleetMissesIsNotCalledUnreachable(t *testing.T) {
 	longtest.SkipIfShort(t)
 	r := &recording.Recording{Fleet: recording.Fleet{Engines: 8, Policy: "cost"}}

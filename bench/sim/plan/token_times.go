@@ -177,7 +177,8 @@ func (times tokenTimes) pattern() pattern {
 	return pattern{math.Log(mean.seconds), spread(2, 15), spread(15, 50), spread(50, 90), covariance / variance}
 }
 
-// chanceErrors returns the standard errors of the differences between two patterns, by leaving out one period at a time (a jackknife).
+// chanceErrors returns the standard errors of the differences between two patterns, by leaving out
+// one period at a time (a jackknife).
 func chanceErrors(a, b tokenTimes) (errors pattern) {
 	var mean, meanSquare pattern
 	for block := range timeBlocks {

@@ -57,8 +57,8 @@ func span(lines []*recording.Line) time.Duration {
 	return recording.Millis(float64(lines[len(lines)-1].Timestamp - lines[0].Timestamp))
 }
 
-// Workload returns all of a recording for the simulator, with clients that are speed times as fast. Agent
-// sessions got their speed when they were read.
+// Workload returns all of a recording for the simulator, with clients that are speed times as fast.
+// Agent sessions got their speed when they were read.
 func Workload(r *recording.Recording, speed float64) *trace.Trace {
 	if r.Sessions != nil {
 		return r.Sessions

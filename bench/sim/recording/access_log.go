@@ -82,7 +82,8 @@ func (f *accessLog) readTimes(line object, e *entry) (err error) {
 	return errors.Join(faults[:]...)
 }
 
-// readAccessTokens sets the token counts. The gateway's own figures stand in for those that the engine left out.
+// readAccessTokens sets the token counts. The gateway's own figures stand in for those that the
+// engine left out.
 func readAccessTokens(line object, e *entry) error {
 	var faults [3]error
 	e.Input, faults[0] = line.tokens("prompt_tokens")

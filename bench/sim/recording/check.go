@@ -24,7 +24,8 @@ const (
 )
 
 const (
-	// hitTolerance is by how much the file's hit rate may exceed the share of the prompts that repeat.
+	// hitTolerance is by how much the file's hit rate may exceed the share of the prompts that
+	// repeat.
 	hitTolerance = 0.1
 	// minJudged is how many requests a file needs for its hit rate or its durations to be checked.
 	minJudged = 40

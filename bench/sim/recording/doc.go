@@ -14,14 +14,14 @@
 //	cached_length                tokens
 //	kvca_version                 1
 //	request, model               the line's id; the model's real name
-//	units                        ids for each 128 tokens of prompt and answer, rounded, as runs of [first, count]
+//	units                        ids for each 128 tokens of prompt and response, rounded, as runs of [first, count]
 //	ttft_ms, duration_ms         times to the first token, if it was streamed, and to the end
-//	engine_number                which engine got the request, counted from 1; it tells no address
-//	follow_up, after             the prompt contains an answer; the request that it continues
+//	engine_number                which engine got the request, counted from 1; it reveals no address
+//	follow_up, after             the prompt contains a response; the request that it continues
 //	session, parent_session      its session, and the session of its parent
 //	agent                        the session is an agent's
 //	estimated, kv_events         a token count is an estimate; the KV index took part
-//	unanswered                   refused, abandoned or failed; output_length is then the length of another answer
+//	unanswered                   refused, abandoned or failed; output_length is then the length of another response
 //	retries                      the unanswered request that this one repeats; the two count once
 //	lost                         requests that the file lacks, beyond the ones counted on earlier lines
 //	fleet                        on a model's first line, and after its engines have changed in number

@@ -74,7 +74,8 @@ func (e *entry) shareNothing() {
 	e.Units = []Run{{ring.Mix(uint64(e.number)), uint64(e.Input / trace.UnitTokens)}}
 }
 
-// prefixEntries is the size of a recentPrefixes: 4 MiB, for a quarter of a billion of Mooncake's tokens.
+// prefixEntries is the size of a recentPrefixes: 4 MiB, for a quarter of a billion of Mooncake's
+// tokens.
 const prefixEntries = 1 << 19
 
 // recentPrefixes is a direct-mapped cache of the block hashes of recent prompts. A new hash

@@ -14,9 +14,9 @@ import (
 	"strings"
 )
 
-// file reads the requests of a file. The first pass checks and surveys all lines. A second one, if it is needed, fetches those
-// that are wanted. The calls come in this order: detect, firstPass with the line that detect returns, and recording, which makes
-// the second pass if one is needed.
+// file reads the requests of a file. The first pass checks and surveys all lines. A second one, if
+// it is needed, fetches those that are wanted. The calls come in this order: detect, firstPass with
+// the line that detect returns, and recording, which makes the second pass if one is needed.
 type file struct {
 	options Options
 	// again is the seekable file for the second pass, or nil for a pipe.
@@ -29,7 +29,8 @@ type file struct {
 	damage   damage
 	unplayed int // skipped lines that may have been real requests
 	cutOff   int // the line in which the file is truncated, or 0
-	// entries has all requests so far, until they take more than maxKept bytes. It is nil from then on.
+	// entries has all requests so far, until they take more than maxKept bytes. It is nil from then
+	// on.
 	entries        []*entry
 	bytes, maxKept int64
 }
@@ -124,7 +125,8 @@ func (f *file) keep(e *entry) error {
 	return nil
 }
 
-// secondPass returns the requests of a part. It parses only the lines among which the survey found them.
+// secondPass returns the requests of a part. It parses only the lines among which the survey found
+// them.
 func (f *file) secondPass(p *part) (entries []*entry, err error) {
 	if _, err := f.again.Seek(0, io.SeekStart); err != nil {
 		return nil, err
@@ -172,7 +174,8 @@ func (f *file) chooseModel(r *Recording) error {
 	return fmt.Errorf("it has no model %q: want one of %.80q, since aliases don't apply to a file", r.Model, listed)
 }
 
-// wantedEntries returns the requests of the recording's model that the options ask for, by ascending time.
+// wantedEntries returns the requests of the recording's model that the options ask for, by
+// ascending time.
 func (f *file) wantedEntries(r *Recording) (entries []*entry, err error) {
 	s, o := f.survey, &f.options
 	from, fromErr := o.From.in(s.start, math.Inf(-1))
@@ -237,7 +240,8 @@ func (f *file) describeFleet(r *Recording, first *entry) {
 // request.
 const maxLeadingLines = 100
 
-// linePrefix is what kubectl logs, the journal or a container's runtime puts before a line of a log.
+// linePrefix is what kubectl logs, the journal or a container's runtime puts before a line of a
+// log.
 const linePrefix = `[^{"\n]{0,256}\s`
 
 var (
@@ -260,8 +264,8 @@ func withoutPrefix(line []byte) []byte {
 	return line
 }
 
-// detect sets the format by the first line that shows one, and returns that line. The format stays nil for
-// agent sessions.
+// detect sets the format by the first line that shows one, and returns that line. The format stays
+// nil for agent sessions.
 func (f *file) detect() (line []byte, err error) {
 	if accessLine.Match(f.text.start()) { // lines of the node's general log may come first
 		f.format = new(accessLog)
@@ -308,7 +312,7 @@ func whyUnknown(first []byte, number int, jsonErr error) error {
 	return fmt.Errorf("line %d: neither it nor a line below it is JSON, or a header such as TIMESTAMP,ContextTokens,GeneratedTokens: %s", number, wantFormats)
 }
 
-// formatOf recognizes JSON lines by the members of the first. The format is nil for agent sessions.
+// formatOf recognizes JSON lines by the fields of the first. The format is nil for agent sessions.
 func formatOf(members object, o Options) format {
 	switch {
 	case members.has("kvca_version"):

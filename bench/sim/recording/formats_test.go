@@ -13,8 +13,8 @@ import (
 	"kvca/cmd/kvca/test/simtest/longtest"
 )
 
-// The same three requests in each format: at 0, 1.5 and 4 s, with 700, 1,200 and 300 prompt tokens. Where
-// a format has prefixes, the second continues the first.
+// The same three requests in each format: at 0, 1.5 and 4 s, with 700, 1,200 and 300 prompt tokens.
+// Where a format has prefixes, the second continues the first.
 const (
 	mooncakeFile = `{"timestamp": 0, "input_length": 700, "output_length": 10, "hash_ids": [0, 1]}
 {"timestamp": 1500, "input_length": 1200, "output_length": 20, "hash_ids": [0, 2, 3]}

@@ -27,7 +27,8 @@ type Line struct {
 	Cached   int     `json:"cached_length"`
 	TTFT     float64 `json:"ttft_ms,omitempty"` // 0 unless it was streamed
 	Duration float64 `json:"duration_ms"`
-	// Engine is the number of the engine that got the request, counted from 1. It is 0 if none did, or if the file does not say.
+	// Engine is the number of the engine that got the request, counted from 1. It is 0 if none did,
+	// or if the file does not say.
 	Engine int `json:"engine_number,omitempty"`
 	// Estimated says that the engine did not report all token counts.
 	Estimated bool `json:"estimated,omitempty"`
@@ -39,8 +40,8 @@ type Line struct {
 	Agent   bool   `json:"agent,omitempty"`
 	// KVEvents says that the KV index took part in the decision.
 	KVEvents bool `json:"kv_events,omitempty"`
-	// Unanswered is the reason why there was no complete response: tap.Refused, tap.Abandoned or
-	// tap.Failed. Output is then the length of another response.
+	// Unanswered says why there was no complete response: tap.Refused, tap.Abandoned or tap.Failed.
+	// Output is then the length of another answer.
 	Unanswered string `json:"unanswered,omitempty"`
 	// Retries is the ID of an unanswered request that this one repeats, 0 for none.
 	Retries uint64 `json:"retries,omitempty"`
@@ -114,7 +115,8 @@ type Fleet struct {
 // Millis turns a line's time into a duration.
 func Millis(ms float64) time.Duration { return time.Duration(ms * float64(time.Millisecond)) }
 
-// Units returns the nearest number of units. Rounding down would make each turn compute half a unit again.
+// Units returns the nearest number of units. Rounding down would make each turn compute half a unit
+// again.
 func Units(tokens int) int { return (tokens + trace.UnitTokens/2) / trace.UnitTokens }
 
 // Names returns the id of each unit.

@@ -22,8 +22,8 @@ type mooncake struct {
 }
 
 const (
-	// systemTokens is the start of a prompt that may be common to all conversations. A request that also
-	// shares the next tokens with an earlier one counts as a follow-up.
+	// systemTokens is the start of a prompt that may be common to all conversations. A request that
+	// also shares the next tokens with an earlier one counts as a follow-up.
 	systemTokens = 512
 	// maxPlausibleRate is the request rate per second above which the time unit is suspect.
 	maxPlausibleRate = 100
@@ -99,7 +99,8 @@ func (f *mooncake) narrowBlockSize(e *entry) error {
 	return nil
 }
 
-// blockTokens chooses among the sizes that fit all lines: Mooncake's own, the only one, or the only power of two.
+// blockTokens chooses among the sizes that fit all lines: Mooncake's own, the only one, or the only
+// power of two.
 func (f *mooncake) blockTokens() (int, error) {
 	if f.least <= hashTokens && hashTokens <= f.most {
 		return hashTokens, nil

@@ -15,7 +15,8 @@ const (
 	// contextPerToken is the context length at which decoding one token costs an engine about as
 	// much as prefilling one. The profiles have 400 to 1,600.
 	contextPerToken = 1000
-	// longPromptTokens is about the length from which a cached prompt costs more than its new tokens.
+	// longPromptTokens is about the length from which a cached prompt costs more than its new
+	// tokens.
 	longPromptTokens = 32_000
 	// MaxPartBytes bounds the memory of the part of a file that a plan replays, as Line.Bytes
 	// counts it.

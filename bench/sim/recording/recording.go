@@ -30,8 +30,8 @@ type Recording struct {
 	// Partial says that Lines has only the peak of the requested requests, since memory would not
 	// hold them all.
 	Partial bool
-	// Sessions stands in for Lines in a file of agent sessions, which has pauses but no arrival times. It lacks the turns above
-	// Options.MaxTokens.
+	// Sessions stands in for Lines in a file of agent sessions, which has pauses but no arrival
+	// times. It lacks the turns above Options.MaxTokens.
 	Sessions *trace.Trace
 	// HasCachedTokens says that the lines' Cached are known.
 	HasCachedTokens bool
@@ -151,8 +151,8 @@ func (o *Options) maxBytes() int64 {
 
 // format reads one kind of file.
 type format interface {
-	// parse fills e from a line, and reports whether that is a request to keep. A skipError says why it
-	// is not. A line may be parsed a second time.
+	// parse fills e from a line, and reports whether that is a request to keep. A skipError says
+	// why it is not. A line may be parsed a second time.
 	parse(line []byte, e *entry) (keep bool, err error)
 	// finish completes a model's entries, which ascend by time, and describes them in r.
 	finish(entries []*entry, r *Recording) error

@@ -50,7 +50,8 @@ const maxEngineNumbers = 1 << 16
 // for use.
 type engineNumbers map[string]int
 
-// of returns a backend's number, counted from 1. It is 0 for "", and for a new backend once maxEngineNumbers are taken.
+// of returns a backend's number, counted from 1. It is 0 for "", and for a new backend once
+// maxEngineNumbers are taken.
 func (n *engineNumbers) of(backend string) int {
 	if *n == nil {
 		*n = make(engineNumbers)

@@ -264,7 +264,8 @@ func endpointOf(body object) cbr.Endpoint {
 	return cbr.Other
 }
 
-// bodyHasher hashes request bodies as a gateway with default settings does. The zero value is ready.
+// bodyHasher hashes request bodies as a gateway with default settings does. The zero value is
+// ready.
 type bodyHasher struct {
 	encoder cbr.Encoder
 	hasher  chain.Hasher

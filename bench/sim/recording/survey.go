@@ -42,7 +42,8 @@ type timeline struct {
 type bucket struct {
 	demand
 	firstLine, lastLine int
-	// fleet is the latest one that these requests describe, nil for none, and fleetAt its time in ms.
+	// fleet is the latest one that these requests describe, nil for none, and fleetAt its time in
+	// ms.
 	fleet   *Fleet
 	fleetAt float64
 }
@@ -133,7 +134,8 @@ type part struct {
 
 func (p *part) has(e *entry) bool { return e.Model == p.model && e.millis >= p.from && e.millis < p.to }
 
-// choosePart returns a model's requests between two times, or their peak if they take more than maxBytes.
+// choosePart returns a model's requests between two times, or their peak if they take more than
+// maxBytes.
 func (s *survey) choosePart(model string, from, to float64, maxBytes int64) *part {
 	p := &part{model: model, from: from, to: to, firstLine: math.MaxInt, maxBytes: maxBytes}
 	buckets := slices.DeleteFunc(s.models[model].sortedBuckets(), func(b *bucket) bool { return b.at >= to || b.at+s.bucketMillis <= from })

@@ -17,8 +17,9 @@ import (
 	"kvca/proxy/status/observe/tap"
 )
 
-// table reads CSV files with a row for each request. findHeader gets the leading lines until it has set header. Then the table serves as a
-// format: parse gets each row, perhaps a second time, and finish gets the entries of one model, by ascending time.
+// table reads CSV files with a row for each request. findHeader gets the leading lines until it has
+// set header. Then the table serves as a format: parse gets each row, perhaps a second time, and
+// finish gets the entries of one model, by ascending time.
 type table struct {
 	options Options
 	clock   clock
@@ -52,7 +53,8 @@ func newTable(o Options, text func() *text) *table {
 	return &table{options: o, text: text, clock: clock{given: o.TimeUnit}}
 }
 
-// parse fills e from a row. keep is false for a row without a request. A skipError says why a row is left out.
+// parse fills e from a row. keep is false for a row without a request. A skipError says why a row
+// is left out.
 func (f *table) parse(line []byte, e *entry) (keep bool, err error) {
 	keep, err = f.parseRow(line, e)
 	return keep, damaged(err)
@@ -186,7 +188,8 @@ func (f *table) chooseReader() {
 	f.log.clock = f.clock
 }
 
-// isSpendLog reports whether a header has the required columns as LiteLLM spells them, and one that is only LiteLLM's.
+// isSpendLog reports whether a header has the required columns as LiteLLM spells them, and one that
+// is only LiteLLM's.
 func isSpendLog(header []string) bool {
 	has := func(name string) bool { return slices.Contains(header, name) }
 	return has("startTime") && has("prompt_tokens") && has("completion_tokens") && (has("model_group") || has("completionStartTime"))

@@ -13,7 +13,8 @@ import (
 	"kvca/bench/sim/trace"
 )
 
-// text reads the lines of a file that may be gzipped, and in UTF-8 or UTF-16 with a byte order mark.
+// text reads the lines of a file that may be gzipped, and in UTF-8 or UTF-16 with a byte order
+// mark.
 type text struct {
 	in *bufio.Reader
 	// lineEnd is a carriage return for a file without line feeds, as spreadsheets on a Mac save it.
@@ -151,7 +152,8 @@ func (t *text) readLine() ([]byte, error) {
 	return t.long, err
 }
 
-// rest returns the file from the latest line on. Earlier lines are blank, so that all keep their numbers.
+// rest returns the file from the latest line on. Earlier lines are blank, so that all keep their
+// numbers.
 func (t *text) rest(latest []byte) io.Reader {
 	start := append(bytes.Repeat([]byte("\n"), t.number-1), latest...)
 	return io.MultiReader(bytes.NewReader(append(start, '\n')), t.in)

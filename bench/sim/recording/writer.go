@@ -37,8 +37,8 @@ type Writer struct {
 	ids       renumberer
 }
 
-// Nodes report a request when it ends, and lines are in the order of arrival. So a Writer holds requests
-// back, within these bounds. One that took longer is written out of order.
+// Nodes report a request when it ends, and lines are in the order of arrival. So a Writer holds
+// requests back, within these bounds. One that took longer is written out of order.
 const (
 	holdTime     = 2 * time.Minute
 	maxHeldBytes = 512 << 20
@@ -60,7 +60,8 @@ type fleetChange struct {
 	fleet Fleet
 }
 
-// NewWriter returns a Writer to out. It calls fleetOf for each model that it has seen, at each poll.
+// NewWriter returns a Writer to out. It calls fleetOf for each model that it has seen, at each
+// poll.
 func NewWriter(out io.Writer, fleetOf func(model string) Fleet) *Writer {
 	return &Writer{
 		Cursors: make(map[string]tap.Cursor), out: bufio.NewWriterSize(out, writeBytes), fleetOf: fleetOf,

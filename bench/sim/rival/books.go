@@ -85,8 +85,9 @@ type active struct {
 
 func newActive(backends int) *active { return &active{index: newIndex(backends)} }
 
-// add counts a request. It returns its entries, to remove it by, and how many of its units no other request uses there. The index's last
-// lookup must have been for these names, since add continues from the nodes that it left in a.path.
+// add counts a request. It returns its entries, to remove it by, and how many of its units no other
+// request uses there. The index's last lookup must have been for these names, since add continues
+// from the nodes that it left in a.path.
 func (a *active) add(names []uint64, backend int) (list []int32, fresh int) {
 	if k := len(a.spare); k > 0 {
 		list, a.spare = a.spare[k-1][:0], a.spare[:k-1]

@@ -22,7 +22,8 @@ type design struct {
 	tracks tracking
 	// streams means that it sees the first token even of a non-streaming request.
 	streams bool
-	// queueTokens is the prefill that a backend may have booked and still count as free; 0 for no queue.
+	// queueTokens is the prefill that a backend may have booked and still count as free; 0 for no
+	// queue.
 	queueTokens int
 	// exact makes all gateways share everything at once, and keeps the engines' batches.
 	exact bool
@@ -92,8 +93,8 @@ func fixed(r rule) func(*Config) rule { return func(*Config) rule { return r } }
 // Names are the names of all rivals.
 func Names() []string { return namesOf(designs) }
 
-// HasEvents reports whether the rival of that name sees what the engines hold at every moment, as from
-// KV events without a delay. It is false for the oracle and for unknown names.
+// HasEvents reports whether the rival of that name sees what the engines hold at every moment, as
+// from KV events without a delay. It is false for the oracle and for unknown names.
 func HasEvents(name string) bool {
 	d, err := find(name)
 	return err == nil && d.counts == truth && !d.exact

@@ -82,7 +82,8 @@ type Config struct {
 	PrefillRate float64
 	// CacheTokens is how many tokens an engine caches, 0 if unknown.
 	CacheTokens int
-	// SharedTier says that all engines have the same tier, a KV store. Its content favours no engine, so only the oracle looks at it.
+	// SharedTier says that all engines have the same tier, a KV store. Its content favours no
+	// engine, so only the oracle looks at it.
 	SharedTier bool
 	// AffinityTokens is how many more uncached tokens in flight llm-d allows on the pod that has a
 	// prompt than on the others. 0 means the value from its guide.
@@ -125,10 +126,12 @@ func (c *Config) check() error {
 // gateway is one gateway's state. Its shared parts are the same objects for all gateways.
 type gateway struct {
 	belief *belief // nil if the rule needs none
-	// active counts the units that the open requests at each backend use. It is nil if the rule does not need that.
+	// active counts the units that the open requests at each backend use. It is nil if the rule
+	// does not need that.
 	active *active
-	// A "cold" request is one whose prompt matches no backend. colds counts those, and cold has the number of each backend's latest
-	// one, or 0. A rule can so give the next one to the backend that has gone longest without.
+	// A "cold" request is one whose prompt matches no backend. colds counts those, and cold has the
+	// number of each backend's latest one, or 0. A rule can so give the next one to the backend
+	// that has gone longest without.
 	cold  []uint64
 	colds uint64
 	queue []waiter // ascending by prefill
@@ -248,8 +251,9 @@ func (f *Fleet) fillSelection(g *gateway, number int, r *Request, now time.Durat
 	if g.belief != nil {
 		g.belief.age(now)
 	}
-	// Routers differ in how they count a match. For a backend that is believed to hold units 1, 2 and 4 of a prompt, while another holds
-	// unit 3, leading gives 2, counted 3, and deepest 4. truth asks the engine itself.
+	// Routers differ in how they count a match. For a backend that is believed to hold units 1, 2
+	// and 4 of a prompt, while another holds unit 3, leading gives 2, counted 3, and deepest 4.
+	// truth asks the engine itself.
 	switch f.design.counts {
 	case nothing:
 	case leading:
@@ -315,12 +319,13 @@ type waiter struct {
 	send    func()
 }
 
-// Admit calls send when the gateway is ready to Route the request. That is at once, unless the router
-// has a queue: then the request waits for a later Release while every backend has more prefill booked
-// than the router's threshold. The shortest prefill goes first, and the earlier one of two equal ones.
-// The queue has no bound but the requests of the trace.
+// Admit calls send when the gateway is ready to Route the request. That is at once, unless the
+// router has a queue: then the request waits for a later Release while every backend has more
+// prefill booked than the router's threshold. The shortest prefill goes first, and the earlier one
+// of two equal ones. The queue has no bound but the requests of the trace.
 //
-// Source: ai-dynamo/dynamo, lib/kv-router/src/scheduling/queue.rs, and policy.rs for the order wspt.
+// Source: ai-dynamo/dynamo, lib/kv-router/src/scheduling/queue.rs, and policy.rs for the order
+// wspt.
 func (f *Fleet) Admit(gateway int, r *Request, now time.Duration, send func()) {
 	g := &f.gateways[gateway]
 	if f.design.queueTokens == 0 || len(g.queue) == 0 && !f.allBusy(gateway, now) {
@@ -339,7 +344,8 @@ func (f *Fleet) Admit(gateway int, r *Request, now time.Duration, send func()) {
 	g.queue = slices.Insert(g.queue, at, waiter{prefill, send})
 }
 
-// Release sends waiting requests until all backends are busy again. Call it when loads may have fallen.
+// Release sends waiting requests until all backends are busy again. Call it when loads may have
+// fallen.
 func (f *Fleet) Release(now time.Duration) {
 	for i := range f.gateways {
 		g := &f.gateways[i]
@@ -377,8 +383,9 @@ type Ticket struct {
 	over     bool
 }
 
-// book enters the request into the gateway's books and counts its units. The prefill that it books is the tokens that the backend is not
-// believed to have (unmatched). The oracle, whose design is exact, also leaves out those that open requests bring there (novel).
+// book enters the request into the gateway's books and counts its units. The prefill that it books
+// is the tokens that the backend is not believed to have (unmatched). The oracle, whose design is
+// exact, also leaves out those that open requests bring there (novel).
 func (t *Ticket) book(r *Request, now time.Duration) {
 	f := t.fleet
 	q := &f.selection

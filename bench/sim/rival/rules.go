@@ -9,12 +9,12 @@ import (
 	"kvca/state/ring"
 )
 
-// affinity is the filter of llm-d's guides. If some pods hold most of the prompt, only they compete, unless
-// the best of them has over penalty tokens more in flight than the best other pod. The rule
-// chooses among those that compete.
+// affinity is the filter of llm-d's guides. If some pods hold most of the prompt, only they
+// compete, unless the best of them has over penalty tokens more in flight than the best other pod.
+// The rule chooses among those that compete.
 //
-// Source: llm-d/llm-d-router 1.0.0, pkg/epp/framework/plugins/scheduling/filter/prefixcacheaffinity and
-// .../requestcontrol/dataproducer/inflightload; llm-d/llm-d,
+// Source: llm-d/llm-d-router 1.0.0, pkg/epp/framework/plugins/scheduling/filter/prefixcacheaffinity
+// and .../requestcontrol/dataproducer/inflightload; llm-d/llm-d,
 // guides/optimized-baseline/router/optimized-baseline.values.yaml.
 type affinity struct {
 	rule
@@ -139,7 +139,7 @@ func (q *selection) requestBound(sigmas float64) float64 {
 
 // blockCost is Dynamo's cost in blocks, the lowest of which wins (temperature 0):
 //
-//	prefillScale x max(blocks to prefill of those at the worker + blocks of the prompt - overlap, 0)
+//	prefillScale x max(blocks to prefill of the worker's requests + blocks of the prompt - overlap, 0)
 //	+ decode blocks + requestTokens in blocks x requests at the worker
 //
 // Blocks to prefill, less their overlap, are counted from routing until the first token. Decode
@@ -154,7 +154,8 @@ type blockCost struct {
 	requestTokens float64 // decode_active_request_weight, times the tokens of an engine's block
 }
 
-// Dynamo's defaults, and the weights with which its real router did best: for agents, and for long answers.
+// Dynamo's defaults, and the weights with which its real router did best: for agents, and for long
+// responses.
 var (
 	dynamoDefaults      = blockCost{prefillScale: 1}
 	dynamoPrefillWeight = blockCost{prefillScale: 4}
@@ -298,8 +299,9 @@ func promptKey(r *Request) uint64 {
 //	prefix   units matched / units of the prompt
 //	queue    (longest - queue) / (longest - shortest) of the scraped queues; 1 for all where equal
 //	kv       1 - scraped share of the KV cache in use
-//	cold     of a prompt that nobody has a unit of: 1 for the backend whose last such request is the
-//	         longest ago (or that never had one) down to 0 for the latest; else 1/2 for all
+//	cold     for a prompt that matches no backend: from 1 for the backend that has gone longest
+//	         without such a request (or never had one) down to 0 for the most recent one;
+//	         for any other prompt, 1/2 for all
 //
 // Source: llm-d/llm-d-router, pkg/epp/framework/plugins/scheduling/scorer
 // (prefix, queuedepth, kvcacheutilization, nohitlru) and
@@ -320,7 +322,8 @@ const (
 // tokens, which is the best case: with vLLM's default of 16, llm-d assumes four times the real
 // cache. The model also matches whole prompts, where llm-d's default stops after 131,072 tokens.
 //
-// Source: llm-d/llm-d-router, pkg/epp/framework/plugins/requestcontrol/dataproducer/approximateprefix.
+// Source: llm-d/llm-d-router,
+// pkg/epp/framework/plugins/requestcontrol/dataproducer/approximateprefix.
 func llmdLists(c *Config) retention {
 	tokens := cmp.Or(c.CacheTokens, llmdBlocks*llmdBlockTokens)
 	return retention{units: max(1, tokens/c.UnitTokens), tailFirst: true, forgets: true}
@@ -407,7 +410,7 @@ func (q *selection) coldScores() []float64 {
 //
 //	the wait for prefills ahead of it, and for room in the batch
 //	+ its own prefill x (reuse + the requests that this stalls)
-//	+ its load from a CPU tier, and the others' stall by that
+//	+ its load from a CPU tier, and the stall that this causes to the others
 //	+ its own steps of decoding
 //	+ what it and each other request add to the steps that they share
 //
@@ -452,12 +455,13 @@ func (t thresholds) isShort(q *selection, matched int) bool {
 	return float64(matched*q.unit) <= t.match*float64(q.request.PromptTokens)
 }
 
-// cacheAware is SMG's cache_aware over HTTP. It takes the least loaded of the backends that hold the longest known
-// prefix. It spills to the least loaded of all if that prefix is short, or if that holder's load is far above the mean.
-// Overloaded backends are left out. If all are overloaded, the least loaded gets the request.
+// cacheAware is SMG's cache_aware over HTTP. It takes the least loaded of the backends that hold
+// the longest known prefix. It spills to the least loaded of all if that prefix is short, or if
+// that holder's load is far above the mean. Overloaded backends are left out. If all are
+// overloaded, the least loaded gets the request.
 //
-// Source: smg-project/smg 1.9.0, model_gateway/src/policies/cache_aware.rs; the defaults, the cap on the absolute
-// threshold and the overload protection are from the --help of 1.13.0.
+// Source: smg-project/smg 1.9.0, model_gateway/src/policies/cache_aware.rs; the defaults, the cap
+// on the absolute threshold and the overload protection are from the --help of 1.13.0.
 //
 // This version is more favourable than the original: it sees all holders of a prefix (the original
 // sees eight), each worker has the tree's whole size limit, and a worker that is gone is forgotten.

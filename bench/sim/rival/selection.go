@@ -15,7 +15,8 @@ type selection struct {
 	// match is how many leading units each backend is believed to have, counted in the way of the
 	// rule's router.
 	match []int
-	// loaded is how many units of the prompt each backend would load from its CPU tier. Only KV events show that.
+	// loaded is how many units of the prompt each backend would load from its CPU tier. Only KV
+	// events show that.
 	loaded []int
 	// busy is how many leading units of the prompt are in use by requests at each backend.
 	busy []int
@@ -40,7 +41,8 @@ type figure struct {
 // rule chooses a backend among q.live.
 type rule interface{ choose(q *selection) int }
 
-// filter returns a selection with only the live backends that keep accepts, or q if it accepts none.
+// filter returns a selection with only the live backends that keep accepts, or q if it accepts
+// none.
 func (q *selection) filter(keep func(backend int) bool) *selection {
 	kept := *q
 	kept.live = slices.DeleteFunc(slices.Clone(q.live), func(b int) bool { return !keep(b) })

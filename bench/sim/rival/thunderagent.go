@@ -22,7 +22,8 @@ const ThunderAgentName = "thunderagent"
 // The defaults of Dynamo's ThunderAgent router: ai-dynamo/dynamo at 3d6e8a7e,
 // components/src/dynamo/thunderagent_router/router.py.
 const (
-	// ThunderAgentInterval is the time between two calls of Schedule, and ThunderAgentWait the longest wait.
+	// ThunderAgentInterval is the time between two calls of Schedule, and ThunderAgentWait the
+	// longest wait.
 	ThunderAgentInterval = 5 * time.Second
 	ThunderAgentWait     = 30 * time.Minute
 	// These are fractions of a worker's cache.
@@ -91,7 +92,8 @@ func (t *ThunderAgent) End(id uint64, tokens int, last bool) {
 	}
 }
 
-// ForceResume resumes a program whose request has waited for too long, whether or not a worker has room.
+// ForceResume resumes a program whose request has waited for too long, whether or not a worker has
+// room.
 func (t *ThunderAgent) ForceResume(id uint64) {
 	worker, _ := t.roomiest(1)
 	t.find(id).resume(worker)
@@ -178,8 +180,8 @@ func (t *ThunderAgent) resumable() (chosen []*program) {
 	return chosen
 }
 
-// relieve pauses a worker's smallest programs that are between turns. If that is not enough it marks all others,
-// since a marked program counts until its turn ends.
+// relieve pauses a worker's smallest programs that are between turns. If that is not enough it
+// marks all others, since a marked program counts until its turn ends.
 func (t *ThunderAgent) relieve(worker int) {
 	programs := t.on(worker)
 	for _, p := range programs {
