@@ -148,8 +148,8 @@ func (a *agenda) Pop() any {
 }
 
 // tasks runs code that waits in virtual time, such as a reservation that asks another node, or
-// pages that wait for credit. Each task is a coroutine, and only one runs
-// at a time, so the order of execution is deterministic.
+// the reply to a peer's digest. Each task is a coroutine, and only one runs at a time, so the order
+// of execution is deterministic.
 type tasks struct {
 	loop    *loop
 	running *task

@@ -28,7 +28,7 @@ type job struct {
 	transferParams json.RawMessage // the response's kv_transfer_params
 	prefillCached  *int            // the prefill engine's cached tokens, which the usage reports instead of this engine's
 
-	// These are copied from the ticket when the HTTP handler polls for progress.
+	// The first five are copied from the ticket when the HTTP handler polls for progress.
 	produced, cached   int
 	started, done, bad bool // bad: the engine has rejected it for lack of cache
 	sent               int  // bytes of text already streamed
