@@ -163,6 +163,9 @@ var (
 		name: "truncated prompt", fits: func(x *exchange) bool { return x.setup.dialect.name == "ollama" && isChat(x) },
 		prompt: func(text string) string { return text + strings.Repeat("每份订单都需要两个签名。", 1500) },
 		result: func(r *result) { r.prompt = 30 },
+		// A stream gets 400 only if its usage arrives together with its first output. Otherwise it
+		// ends with an error event, so separate writes would make the result depend on timing.
+		response: func(r *response) { r.parts = []string{strings.Join(r.parts, "")} },
 	}
 	toolCall = &variant{name: "tool call", fits: isChat, documents: moveContent("tool_calls", func(text any) any {
 		return []object{{"index": 0, "id": "call_1", "type": "function", "function": object{"name": "find", "arguments": text}}}
