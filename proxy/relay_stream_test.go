@@ -798,28 +798,22 @@ func TestWebSocketOnResponsesIsRejectedWith426(t *testing.T) {
 // An HTTP/2 stream has its own write timer, which ends the stream even while nothing is being
 // written.
 func TestHTTP2StreamMayPauseLongerThanTheWriteTimeout(t *testing.T) {
-	longtest.SkipIfShort(t)
-	g := newRig(t, 1, onLoopback, with(func(c *rigConfig) { c.WriteIdle, c.StreamKeepalive = 50*time.Millisecond, 20*time.Millisecond }))
-	g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
-		io.Copy(io.Discard, r.Body)
-		time.Sleep(150 * time.Millisecond)
-		sse([]string{chunk}, func(w http.ResponseWriter, r *http.Request) {
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, with(func(c *rigConfig) { c.WriteIdle, c.StreamKeepalive = 50*time.Millisecond, 20*time.Millisecond }))
+		g.engines[0].answer(func(w http.ResponseWriter, r *http.Request) {
+			io.Copy(io.Discard, r.Body)
 			time.Sleep(150 * time.Millisecond)
-			io.WriteString(w, lastOnes)
-		})(w, r)
+			sse([]string{chunk}, func(w http.ResponseWriter, r *http.Request) {
+				time.Sleep(150 * time.Millisecond)
+				io.WriteString(w, lastOnes)
+			})(w, r)
+		})
+		g.serveVersion(2, g.proxy)
+		r := g.request(http.MethodPost, "http://front"+chatPath, streamed(chat("hi")))
+		if r.err != nil || simtest.WithoutKeepalives(r.text) != chunk+lastOnes {
+			t.Errorf("got %v, want the whole stream", r)
+		}
 	})
-	protocols := new(http.Protocols)
-	protocols.SetUnencryptedHTTP2(true)
-	transport := &http.Transport{Protocols: protocols}
-	defer transport.CloseIdleConnections()
-	resp, err := (&http.Client{Transport: transport}).Post(g.client.URL+"/v1/chat/completions", "application/json", strings.NewReader(streamed(chat("hi"))))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer resp.Body.Close()
-	if text := simtest.WithoutKeepalives(read(t, resp)); text != chunk+lastOnes {
-		t.Errorf("the stream was %q", text)
-	}
 }
 
 func TestKeepalivesAreDelayedOnlyWhileTheQueueMaySoonRejectTheStream(t *testing.T) {

@@ -31,9 +31,9 @@ func frame(text string) string { return "\x81" + string(rune(len(text))) + text 
 
 // dial requests a WebSocket from the gateway. It sends early before it reads the handshake
 // response.
-func (g *rig) dial(target, header, early string) (*net.TCPConn, *bufio.Reader, *http.Response) {
+func (g *rig) dial(target, header, early string) (net.Conn, *bufio.Reader, *http.Response) {
 	g.Helper()
-	conn := g.knock(target, header, early)
+	conn := g.sendHandshake(target, header, early)
 	r := bufio.NewReader(conn)
 	resp, err := http.ReadResponse(r, nil)
 	if err != nil {
@@ -42,8 +42,8 @@ func (g *rig) dial(target, header, early string) (*net.TCPConn, *bufio.Reader, *
 	return conn, r, resp
 }
 
-// knock sends a WebSocket handshake without waiting for the response.
-func (g *rig) knock(target, header, early string) *net.TCPConn {
+// sendHandshake sends a WebSocket handshake without waiting for the response.
+func (g *rig) sendHandshake(target, header, early string) net.Conn {
 	g.Helper()
 	conn, err := g.dialGateway()
 	if err != nil {
@@ -52,7 +52,7 @@ func (g *rig) knock(target, header, early string) *net.TCPConn {
 	g.Cleanup(func() { conn.Close() })
 	conn.SetDeadline(time.Now().Add(20 * time.Second)) // only reached if the test hangs
 	fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: x\r\n%s%s\r\n%s", target, handshake, header, early)
-	return conn.(*net.TCPConn)
+	return conn
 }
 
 // places returns how many WebSockets count toward the limit.
@@ -62,7 +62,7 @@ func (g *rig) places() int {
 
 // accepted is one WebSocket as an engine sees it.
 type accepted struct {
-	*net.TCPConn
+	net.Conn
 	in      *bufio.Reader
 	request *http.Request
 }
@@ -76,7 +76,7 @@ func socketEngine(talk func(accepted)) http.HandlerFunc {
 		}
 		defer conn.Close()
 		io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\nSec-WebSocket-Protocol: realtime\r\n\r\n")
-		talk(accepted{conn.(*net.TCPConn), rw.Reader, r})
+		talk(accepted{conn, rw.Reader, r})
 	}
 }
 
@@ -164,13 +164,13 @@ func TestHalfCloseIsForwardedInBothDirections(t *testing.T) {
 	}))
 	conn, r, _ := g.dial("/v1/realtime", "", "")
 	io.WriteString(conn, "all")
-	conn.CloseWrite()
+	conn.(*net.TCPConn).CloseWrite()
 	if text, err := io.ReadAll(r); err != nil || string(text) != "got all" {
 		t.Errorf("%q, %v", text, err)
 	}
 	g.engines[0].answer(socketEngine(func(a accepted) {
 		io.WriteString(a, "bye")
-		a.CloseWrite()
+		a.Conn.(*net.TCPConn).CloseWrite()
 		if text, _ := io.ReadAll(a.in); string(text) != "bye too" {
 			t.Errorf("after its end the engine got %q", text)
 		}
@@ -180,7 +180,7 @@ func TestHalfCloseIsForwardedInBothDirections(t *testing.T) {
 		t.Errorf("%q, %v", text, err)
 	}
 	io.WriteString(conn, "bye too")
-	conn.CloseWrite()
+	conn.(*net.TCPConn).CloseWrite()
 }
 
 func TestAnEnginesRefusalOfAWebSocketPasses(t *testing.T) {
@@ -237,30 +237,31 @@ func TestAClientThatLeavesBeforeItsWebSocketIsOpen(t *testing.T) {
 // If a backend never answers the handshake, the attempt fails and no longer counts toward the
 // WebSocket limit.
 func TestUnansweredWebSocketHandshakeTimesOut(t *testing.T) {
-	longtest.SkipIfShort(t)
-	g := newRig(t, 1, onLoopback, func(_ *rigConfig, _ *router.Config, p *poolConfig) { p.UpgradeTimeout = 50 * time.Millisecond })
-	told := make(chan struct{})
-	g.engines[0].answer(func(_ http.ResponseWriter, r *http.Request) {
-		<-r.Context().Done()
-		close(told)
-	})
-	if _, _, resp := g.dial("/v1/realtime", "", ""); resp.StatusCode != 504 {
-		t.Errorf("%d, want 504", resp.StatusCode)
-	}
-	simtest.Receive(t, told)
-	g.await("the place is back", func() bool { return g.places() == 0 })
+	inVirtualTime(t, func(t *testing.T) {
+		g := newRig(t, 1, func(_ *rigConfig, _ *router.Config, p *poolConfig) { p.UpgradeTimeout = 50 * time.Millisecond })
+		told := make(chan struct{})
+		g.engines[0].answer(func(_ http.ResponseWriter, r *http.Request) {
+			<-r.Context().Done()
+			close(told)
+		})
+		if _, _, resp := g.dial("/v1/realtime", "", ""); resp.StatusCode != 504 {
+			t.Errorf("%d, want 504", resp.StatusCode)
+		}
+		simtest.Receive(t, told)
+		g.await("the place is back", func() bool { return g.places() == 0 })
 
-	g.engines[0].answer(socketEngine(echo))
-	conn, in, resp := g.dial("/v1/realtime", "", "")
-	if resp.StatusCode != 101 {
-		t.Fatalf("then %d, want 101", resp.StatusCode)
-	}
-	time.Sleep(100 * time.Millisecond) // exceeds the timeout, which covers only the handshake
-	io.WriteString(conn, frame("hello"))
-	got := make([]byte, len(frame("hello")))
-	if _, err := io.ReadFull(in, got); err != nil || string(got) != frame("hello") {
-		t.Errorf("%q came back, %v", got, err)
-	}
+		g.engines[0].answer(socketEngine(echo))
+		conn, in, resp := g.dial("/v1/realtime", "", "")
+		if resp.StatusCode != 101 {
+			t.Fatalf("then %d, want 101", resp.StatusCode)
+		}
+		time.Sleep(100 * time.Millisecond) // exceeds the timeout, which covers only the handshake
+		io.WriteString(conn, frame("hello"))
+		got := make([]byte, len(frame("hello")))
+		if _, err := io.ReadFull(in, got); err != nil || string(got) != frame("hello") {
+			t.Errorf("%q came back, %v", got, err)
+		}
+	})
 }
 
 func TestIdleWebSocketIsClosed(t *testing.T) {
@@ -342,7 +343,7 @@ func TestWebSocketsThatAreBeingOpenedAreWithinTheBound(t *testing.T) {
 	}
 	answers := make(chan *http.Response, clients)
 	for range clients {
-		conn := g.knock("/v1/realtime", "", "")
+		conn := g.sendHandshake("/v1/realtime", "", "")
 		go func() {
 			resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
 			if err != nil {
@@ -421,7 +422,7 @@ func TestWebSocketThatFailsToOpenFreesItsSlot(t *testing.T) {
 			<-r.Context().Done()
 		})
 	}
-	conn := g.knock("/v1/realtime", "", "")
+	conn := g.sendHandshake("/v1/realtime", "", "")
 	simtest.Receive(t, reached)
 	if n := g.places(); n != 1 {
 		t.Errorf("%d places are taken while one is opened", n)

@@ -473,12 +473,10 @@ func TestAdaptersShareTheSlotsOfTheirEngines(t *testing.T) {
 	longtest.SkipIfShort(t)
 	for name, c := range map[string]struct {
 		adapters [][]int // the adapters of each engine
-		// slots and most bound the peak concurrency. most may exceed slots if requests that are
-		// admitted together can choose the same engine, and so leave capacity free on another.
-		slots, most int
+		slots    int     // of all engines together
 	}{
-		"on one engine":    {[][]int{{0, 1, 2, 3, 4, 5, 6}}, 2, 2},
-		"on mixed engines": {[][]int{{0, 3, 4, 6}, {1, 3, 5, 6}, {2, 4, 5, 6}}, 6, 6},
+		"on one engine":    {[][]int{{0, 1, 2, 3, 4, 5, 6}}, 2},
+		"on mixed engines": {[][]int{{0, 3, 4, 6}, {1, 3, 5, 6}, {2, 4, 5, 6}}, 6},
 	} {
 		viaHTTPAndPicker(t, name, func(f *rig) {
 			var fleet peakCounter
@@ -492,8 +490,8 @@ func TestAdaptersShareTheSlotsOfTheirEngines(t *testing.T) {
 			for _, done := range pending {
 				f.want(<-done, 200, "fine")
 			}
-			if fleet.peak() < c.slots || fleet.peak() > c.most {
-				f.Errorf("%d requests at once, want %d to %d", fleet.peak(), c.slots, c.most)
+			if fleet.peak() != c.slots {
+				f.Errorf("%d requests at once, want %d", fleet.peak(), c.slots)
 			}
 		}, withQueue(2))
 	}

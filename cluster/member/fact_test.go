@@ -274,11 +274,15 @@ func TestFloodOfFactsIsBoundedAndCounted(t *testing.T) {
 			t.Errorf("%v malformed facts counted, want %d", got, len(hostile)+1)
 		}
 		body, _ := AppendFact(nil, &Fact{Kind: Drain, Subject: "x", Version: 1})
-		for range 3 * maxInbox {
+		resume := make(chan struct{})
+		defer close(resume)
+		n.notes <- func() { <-resume } // stalls the goroutine that reads the inbox
+		time.Sleep(time.Millisecond)
+		for range maxInbox + 100 {
 			h.NotifyMsg(body)
 		}
-		if n.counter("facts_dropped_total", "reason=inbox_full") == 0 {
-			t.Log("the inbox was drained as fast as it was filled")
+		if got := n.counter("facts_dropped_total", "reason=inbox_full"); got != 100 {
+			t.Errorf("%v facts dropped from a full inbox, want 100", got)
 		}
 	})
 }

@@ -49,5 +49,5 @@ func (c *hybridCache) writeMetrics(w io.Writer) {
 	}
 	_, _ = fmt.Fprintf(w, "# TYPE vllm:cache_config_info gauge\nvllm:cache_config_info{block_size=\"%d\",enable_prefix_caching=\"True\","+
 		"kv_cache_max_concurrency=\"%g\",kv_cache_size_tokens=\"%d\",mamba_block_size=%q,num_gpu_blocks=\"%d\",sliding_window=\"None\"} 1\n",
-		l.Profile.BlockTokens, float64(l.ToldTokens())/float64(l.MaxModelLen), l.ToldTokens(), stateBlock, l.PoolBlocks())
+		l.Profile.BlockTokens, float64(l.ReportedTokens())/float64(l.MaxModelLen), l.ReportedTokens(), stateBlock, l.PoolBlocks())
 }

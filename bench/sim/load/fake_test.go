@@ -113,8 +113,13 @@ func TestPacedStreamsHaveTheirOwnPace(t *testing.T) {
 
 func TestLeavingClientIsCounted(t *testing.T) {
 	f := startFakes(t, func(c *FakeConfig) { c.Backends = 1; c.Delay = time.Minute })
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	go func() {
+		defer cancel()
+		for f.Stats().Active() == 0 && ctx.Err() == nil {
+			time.Sleep(time.Millisecond)
+		}
+	}()
 	if _, err := post(t, ctx, f.URLs()[0], Marker(5, 0)); err == nil {
 		t.Fatal("an answer came before its delay")
 	}
