@@ -91,7 +91,7 @@ func (l *layoutFacts) describe(told *fleet.Capacity) {
 	if l.Blocks == 1 { // the metrics don't report a window's length
 		told.Layout.CheckpointTokens = l.CheckpointTokens()
 	}
-	told.GPUTokens = l.ToldTokens()
+	told.GPUTokens = l.ReportedTokens()
 	told.Tokens.Value = told.GPUTokens
 }
 

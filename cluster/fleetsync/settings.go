@@ -55,8 +55,8 @@ func (s *Settings) replaceSettings(settings map[string]string) (changed bool) {
 }
 
 // SetMoreSettings sets further values that should be equal on all nodes. Unlike Config.Settings,
-// each is compared only with peers that have one of its name, so that a new version may add some.
-// The caller must not change the map afterwards.
+// each is compared only with peers that report a setting of the same name, so that a new version
+// may add some. The caller must not change the map afterwards.
 func (s *Settings) SetMoreSettings(settings map[string]string) {
 	s.mu.Lock()
 	changed := !maps.Equal(settings, s.moreSettings)
@@ -70,8 +70,8 @@ func (s *Settings) SetMoreSettings(settings map[string]string) {
 // hiddenMark stands before the part of a value that status does not show.
 const hiddenMark = "\x00"
 
-// HiddenValue returns a value for SetMoreSettings whose digest only peers get. Status has the part
-// that is shown, which may be "".
+// HiddenValue returns a value for SetMoreSettings that must stay secret. Peers compare digest, and
+// status displays only shown, which may be "".
 func HiddenValue(shown, digest string) string { return shown + hiddenMark + digest }
 
 // own returns this node's settings, which the caller must not change.
@@ -158,13 +158,13 @@ func (s *Settings) DifferingSettings() map[string][]string {
 	return names
 }
 
-// AwaitsSettings is the name in SetMoreSettings that a node has while its value is not the value in
-// its cluster's settings, as before it has learned them. Its value is "".
+// AwaitsSettings is a marker in SetMoreSettings, with the value "". A node sets it while it does
+// not use the cluster's shared settings, for example because it has not learned them yet.
 const AwaitsSettings = "awaits settings"
 
 // LeadingSetting returns the peer whose value of one of Config.Settings all nodes should use, and
-// that value, which is "" if it is unset. peer is "" if this node leads. The node that has run
-// longest leads, so that a newcomer changes nothing. A node with AwaitsSettings comes last.
+// that value, which is "" if it is unset. Both results are "" if this node leads. The node that has
+// run longest leads, so that a newcomer changes nothing. A node with AwaitsSettings comes last.
 func (s *Settings) LeadingSetting(name string) (peer, value string) {
 	leader := settingHolder{name: s.host.Node, boot: s.host.Boot}
 	_, more := s.own()
@@ -236,7 +236,7 @@ func (s *Settings) DiffersIn(p *cluster.Peer, setting string) bool {
 }
 
 // AllPeersHave reports whether each linked peer has reported that value for a setting of
-// SetMoreSettings. A peer whose roster has not come yet does not count.
+// SetMoreSettings. A peer whose roster has not come yet is ignored.
 func (s *Settings) AllPeersHave(setting, value string) bool {
 	return !slices.ContainsFunc(s.host.Peers(), func(p *cluster.Peer) bool {
 		r := s.peerOf(p).last.Load()

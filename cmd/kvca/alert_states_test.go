@@ -87,10 +87,10 @@ var alertStates = []alertState{
 		watch(n)
 		n.repeatUntil(t, `kvca_findings{kind="idle_prefill"}`, func() { n.Chat(t, strings.Replace(aChat, "{", `{"n":2,`, 1)) })
 	}},
-	{name: "a share names no backend's group", fires: []string{"KVCAFinding"}, enter: func(t *testing.T, watch func(...*running)) {
+	{name: "a group with a share has no backends", fires: []string{"KVCAFinding"}, enter: func(t *testing.T, watch func(...*running)) {
 		watch(run(t, flagValues{"simulate": {"1"}, "group-share": {"next=10"}}))
 	}},
-	{name: "one node has missed a rollback", fires: []string{"KVCAGroupSharesDiffer"}, enter: func(t *testing.T, watch func(...*running)) {
+	{name: "two nodes give a canary different shares", fires: []string{"KVCAGroupSharesDiffer"}, enter: func(t *testing.T, watch func(...*running)) {
 		file := simtest.WriteFile(t, "backends.yaml", fmt.Sprintf("- %s\n- {url: %q, group: next}\n", stubEngine(t, nil).URL, stubEngine(t, nil).URL))
 		var nodes []*running
 		for _, share := range []string{"next=0", "next=10"} {

@@ -36,8 +36,8 @@ type alertState struct {
 	fires []string
 	// once is true if the fault happens once. Otherwise it is assumed to repeat every minute.
 	once bool
-	// enter starts nodes, calls watch while they are still healthy, and then brings them into the
-	// state.
+	// enter starts nodes, and brings them into the state. It calls watch as soon as the nodes run,
+	// so that alerts on a counter see its value before the fault.
 	enter func(t *testing.T, watch func(...*running))
 }
 

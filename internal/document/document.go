@@ -33,7 +33,7 @@ const (
 	Scalar                 // a single value, in Text
 	Sequence               // a list, in List
 	Mapping                // in Fields
-	Unreadable             // Text says why, as in "is YAML's anchor"
+	Unreadable             // Text says why, as in "YAML's anchor"
 )
 
 var kindNames = [...]string{"empty", "a single value", "a list", "a mapping", "unreadable"}
@@ -260,7 +260,7 @@ func (c converter) fields(values []*ast.MappingValueNode) []Field {
 
 var errZeroBytes = errors.New("has zero bytes, as UTF-16 without a byte order mark has: save it as UTF-8")
 
-// Plain returns a file's text in UTF-8, with \n at the lines' ends. It returns that text with an error too.
+// Plain returns a file's text in UTF-8, with \n at the lines' ends. It returns the text even on error.
 func Plain(file []byte) ([]byte, error) {
 	text, _, _ := transform.Bytes(unicode.BOMOverride(transform.Nop), file) // it replaces what it can't decode
 	text = bytes.ReplaceAll(bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")), []byte("\r"), []byte("\n"))

@@ -433,7 +433,7 @@ func priceVacant(p *Prices, costs []float64) {
 // has lost its slot, costs stay, so that random load differences do not move it. An occupied backend costs more than
 // copying the prefix, leaving SlotHome and a random load difference together, so a vacant backend wins.
 func (p *Prices) priceVacantSlots(costs []float64) {
-	stay := p.stay()
+	stay := p.loadNoise()
 	addToOthers(costs, p.Session.SlotHome, stay)
 	occupied := p.Weights.Occupied * (p.perNovel*float64(p.Prefix.Longest) + 2*stay)
 	for i, cache := range p.SlotCaches {

@@ -29,31 +29,31 @@ const (
 // about one document, which merely look like one session.
 func priceStay(p *Prices, costs []float64) {
 	s, longest := &p.Session, p.Prefix.Longest
-	chance := p.stay()
+	margin := p.loadNoise()
 	switch {
 	case s.Expired > 0:
 		// Cancel the advantage of other backends, so that a cached system prompt does not draw the session away.
 		known := float64(longest - p.Candidates[s.Home].Held)
-		addToOthers(costs, s.Home, chance+p.perNovel*(known+p.Weights.Resume*float64(s.Expired-longest)))
+		addToOthers(costs, s.Home, margin+p.perNovel*(known+p.Weights.Resume*float64(s.Expired-longest)))
 	case p.Request.FollowUp && longest > p.Prefix.Shared:
 		for i := range costs {
 			lost := 1.0
 			if c := &p.Candidates[i]; c.Held >= min(longest, p.Request.Bytes) {
 				lost = p.overwritten(c)
 			}
-			costs[i] += lost * chance
+			costs[i] += lost * margin
 		}
 	case s.Agent && s.Home >= 0 && !s.Starts && p.Candidates[s.Home].Held == longest:
-		addToOthers(costs, s.Home, chance)
+		addToOthers(costs, s.Home, margin)
 	}
 }
 
-// stay returns a load difference that two equal backends rarely exceed by chance. It is the cost of one request plus
+// loadNoise returns a load difference that two equal backends rarely exceed by chance. It is the cost of one request plus
 // two standard deviations of a Poisson-distributed number of requests
-// (https://en.wikipedia.org/wiki/Poisson_distribution), which makes one request in an idle fleet. The cost of a request
+// (https://en.wikipedia.org/wiki/Poisson_distribution). In an idle fleet, that is just one request. The cost of a request
 // includes the mean queued prefill, but at most this request's own prefill: a longer prefill on the home is a real
 // reason to leave.
-func (p *Prices) stay() float64 {
+func (p *Prices) loadNoise() float64 {
 	perRequest := p.PerRequest + min(p.fleet.meanQueued, p.leastNovel())
 	return perRequest * (1 + 2*math.Sqrt(p.fleet.meanRunning))
 }
@@ -120,24 +120,24 @@ func priceOccupied(p *Prices, costs []float64) {
 	if !p.Session.Starts || p.Session.Expired > 0 || p.Prefix.Longest == 0 {
 		return
 	}
-	usual := 0.0
+	ignored := 0.0
 	if p.Session.Agent {
-		usual = math.Inf(1)
+		ignored = math.Inf(1)
 		for _, r := range p.Residents {
-			usual = min(usual, unevenAbove*r.Sessions)
+			ignored = min(ignored, unevenAbove*r.Sessions)
 		}
 	}
-	ofHolders := occupiedAt
+	fewestWithPrefix := occupiedAt
 	for i, r := range p.Residents {
 		if p.Candidates[i].Held == p.Prefix.Longest {
-			ofHolders = min(ofHolders, max(r.Sessions-usual, 0))
+			fewestWithPrefix = min(fewestWithPrefix, max(r.Sessions-ignored, 0))
 		}
 	}
 	perSession := p.Weights.Occupied * p.perNovel * float64(p.Prefix.Longest) / occupiedAt
 	for i, r := range p.Residents {
-		sessions := min(max(r.Sessions-usual, 0), ofHolders)
+		sessions := min(max(r.Sessions-ignored, 0), fewestWithPrefix)
 		if i != p.Session.Home && p.Candidates[i].Active > 0 {
-			sessions = ofHolders // the home is exempt: it may only be generating this session's title
+			sessions = fewestWithPrefix // the home is exempt: its active request may be this client's request for a chat title
 		}
 		costs[i] += perSession * sessions
 	}

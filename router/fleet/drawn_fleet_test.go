@@ -125,7 +125,7 @@ func newDrawnFleet(t *testing.T, d *cacheDraw) *drawnFleet {
 	prefill := (float64(d.system+d.first) + d.turns/2*float64(d.added+d.answer)) * float64(d.layout.Profile.PerPromptToken)
 	f.gap = time.Duration(d.turns * max(float64(d.answer)*float64(stepTime)/d.running, prefill/mostPrefill) / float64(d.engines))
 	perConversation := float64(d.first) + d.turns*float64(d.added+d.answer)
-	f.fillTime = time.Duration(float64(f.gap) * float64(d.engines) * max(d.tier, 1) * float64(d.layout.ToldTokens()) / perConversation)
+	f.fillTime = time.Duration(float64(f.gap) * float64(d.engines) * max(d.tier, 1) * float64(d.layout.ReportedTokens()) / perConversation)
 	return f
 }
 
@@ -276,7 +276,7 @@ func (f *drawnFleet) handle(e *drawnEngine, event engine.Event) {
 func (f *drawnFleet) observe(e *drawnEngine, c *conversation, cached int) {
 	c.ticket.Observe(int64(c.request.PromptTokens), int64(cached))
 	c.ticket.ObserveOutput(int64(c.request.OutputTokens))
-	size, told := e.backend.CacheTokens(), fleet.ToldTokens(e.backend)
+	size, told := e.backend.CacheTokens(), fleet.ReportedTokens(e.backend)
 	if e.hasFilled || size.From != fleet.FromTraffic || size.Value >= told {
 		return
 	}

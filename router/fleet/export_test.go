@@ -7,6 +7,6 @@ const (
 )
 
 var (
-	PressureLevel = pressureLevel
-	ToldTokens    = (*Backend).toldTokens
+	PressureLevel  = pressureLevel
+	ReportedTokens = (*Backend).toldTokens
 )

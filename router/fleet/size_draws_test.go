@@ -147,7 +147,7 @@ func (d *cacheDraw) capacity() (c fleet.Capacity) {
 	}
 	l := &d.layout
 	c.Kind = fleet.Sourced[fleet.CacheKind]{Value: fleet.CacheBlocks, From: fleet.FromEngine}
-	c.GPUTokens = l.ToldTokens()
+	c.GPUTokens = l.ReportedTokens()
 	c.Layout = fleet.Layout{BlockTokens: l.Profile.BlockTokens, Checkpoints: l.Groups > 0, MaxCheckpoints: l.StateSlots}
 	if l.Groups > 0 {
 		c.Kind.Value = fleet.CacheCheckpoints

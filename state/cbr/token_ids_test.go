@@ -72,7 +72,8 @@ func TestShortIDsAreEncodedLikeAnyNumber(t *testing.T) {
 	})
 }
 
-func TestIDsMayOutgrowTheBody(t *testing.T) {
+// The encoding of these IDs is longer than their JSON.
+func TestLongListOfShortIDsIsEncodedAsWithSpaces(t *testing.T) {
 	ids := func(comma string) string { return `{"model":"m","prompt":[` + strings.Repeat("10"+comma, 5000) + `1]}` }
 	wantSame(t, Completions, ids(","), ids(" ,"))
 }
@@ -93,7 +94,7 @@ func TestInputsCountTheTextsOfTheLastList(t *testing.T) {
 	}
 }
 
-func TestNumbersAreMediaOnlyUnderTheirName(t *testing.T) {
+func TestNumbersAreMediaOnlyInMediaFields(t *testing.T) {
 	for fields, want := range map[string]bool{`"input":[[1,2]]`: false, `"audio":[1,2]`: true, `"input":[{"audio":[1,2]}]`: true} {
 		if _, req := encoded(t, Other, `{"model":"m",`+fields+`}`, nil); req.Media != want {
 			t.Errorf("%s: media %t", fields, req.Media)

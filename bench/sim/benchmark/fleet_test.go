@@ -21,7 +21,7 @@ import (
 func hybridFleet(kind engine.Attention) (sim.Config, fleet) {
 	cfg := sim.Config{Policy: "cost", Profile: engine.Profile8B, Layout: sim.Layout(kind)}
 	l := cfg.EngineLayout()
-	facts := Facts{CacheTokens: l.ToldTokens(), Layout: recording.Layout{Attention: kind.String(), BlockTokens: l.Profile.BlockTokens, PoolTokens: l.Profile.KVTokens}}
+	facts := Facts{CacheTokens: l.ReportedTokens(), Layout: recording.Layout{Attention: kind.String(), BlockTokens: l.Profile.BlockTokens, PoolTokens: l.Profile.KVTokens}}
 	if kind == engine.LinearAttention {
 		facts.CheckpointTokens = l.CheckpointTokens()
 	}

@@ -148,9 +148,9 @@ func (l Layout) concurrency() float64 {
 	return float64(l.PoolBlocks()) / float64(l.longestRequestBlocks())
 }
 
-// ToldTokens returns the GPU cache size that the engine reports in its log and metrics. With
+// ReportedTokens returns the GPU cache size that the engine reports in its log and metrics. With
 // checkpoints, it is accurate only for requests of MaxModelLen tokens.
-func (l Layout) ToldTokens() int {
+func (l Layout) ReportedTokens() int {
 	if !l.sharesPool() {
 		return l.Profile.KVTokens
 	}

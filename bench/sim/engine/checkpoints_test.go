@@ -142,7 +142,7 @@ func TestEveryLayoutFitsARequestThatFitsWithFullAttention(t *testing.T) {
 				e := hybrid(l)
 				turn(e, chainOf(1, tokens/64), tokens/2, tokens/2)
 				drain(e)
-				if told := l.ToldTokens(); e.Stats().Finished != 1 || e.Stats().Preemptions > 0 || told < tokens || told > tokens+l.Profile.BlockTokens {
+				if told := l.ReportedTokens(); e.Stats().Finished != 1 || e.Stats().Preemptions > 0 || told < tokens || told > tokens+l.Profile.BlockTokens {
 					t.Errorf("%d tokens, %+v: tells %d tokens; %+v", tokens, l.Checkpoints, told, e.Stats())
 				}
 			}

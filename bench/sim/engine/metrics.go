@@ -101,14 +101,14 @@ func (c *ServerConfig) cacheLabels() string {
 	case c.NoKVCache:
 		return `kv_cache_size_tokens="None",num_gpu_blocks="1"`
 	case l.Groups == 0:
-		return fmt.Sprintf(`kv_cache_size_tokens="%d",num_gpu_blocks="%d"`, l.ToldTokens(), l.PoolBlocks())
+		return fmt.Sprintf(`kv_cache_size_tokens="%d",num_gpu_blocks="%d"`, l.ReportedTokens(), l.PoolBlocks())
 	}
 	stateBlock := "None"
 	if l.isLinear() {
 		stateBlock = strconv.Itoa(l.Profile.BlockTokens)
 	}
 	return fmt.Sprintf(`kv_cache_max_concurrency="%g",kv_cache_size_tokens="%d",mamba_block_size=%q,num_gpu_blocks="%d",sliding_window="None"`,
-		l.concurrency(), l.ToldTokens(), stateBlock, l.PoolBlocks()*c.Ranks)
+		l.concurrency(), l.ReportedTokens(), stateBlock, l.PoolBlocks()*c.Ranks)
 }
 
 // tierFamilies are the metrics of vLLM's offloading connector, for one rank.

@@ -113,7 +113,7 @@ func (c *call) loads() (any, error) {
 		st := r.state()
 		loads = append(loads, map[string]any{
 			"dp_rank": i, "num_running_reqs": st.Running, "num_waiting_reqs": st.Queued,
-			"max_total_num_tokens": c.s.cfg.layout().ToldTokens(), "token_usage": st.KVUsage,
+			"max_total_num_tokens": c.s.cfg.layout().ReportedTokens(), "token_usage": st.KVUsage,
 		})
 	}
 	return map[string]any{"version": sglangVersion, "process_start_time": c.s.born.Unix(), "loads": loads}, nil
@@ -321,7 +321,7 @@ const sglangWindowRatio = 0.8
 // linear states count slots.
 func (c *ServerConfig) sglangPoolFamilies(e *Engine) []family {
 	l := c.layout()
-	tokens := float64(l.ToldTokens())
+	tokens := float64(l.ReportedTokens())
 	families := []family{one("sglang:max_total_num_tokens", "gauge", "The cache's size in tokens.", tokens)}
 	if p := e.stateSlots; p != nil {
 		families = append(families,

@@ -120,8 +120,8 @@ func TestGivenCacheSizeIsTheSizeThatAHybridEngineLogs(t *testing.T) {
 	for _, e := range []Engines{{Attention: new(engine.SlidingWindow)}, {Profile: engine.ProfileQwen397B.Name}} {
 		e.CacheTokens = 600_000
 		f := mustFit(t, r, e)
-		if l := f.Config.EngineLayout(); l.Groups == 0 || math.Abs(float64(l.ToldTokens())/600_000-1) > 0.001 || namesAttention(f.Notes) {
-			t.Errorf("%v logs %d tokens, with the notes %q", f, l.ToldTokens(), f.Notes)
+		if l := f.Config.EngineLayout(); l.Groups == 0 || math.Abs(float64(l.ReportedTokens())/600_000-1) > 0.001 || namesAttention(f.Notes) {
+			t.Errorf("%v logs %d tokens, with the notes %q", f, l.ReportedTokens(), f.Notes)
 		}
 	}
 }

@@ -96,6 +96,7 @@ func playChat(s *speaker) {
 	}
 }
 
+// playCoder is an interactive coding agent. A person reads its result after each few tool calls.
 func playCoder(s *speaker) {
 	d := s.named().draw
 	s.read(8000)
@@ -130,7 +131,7 @@ func (o MixedOptions) playQuestions(s *speaker) {
 	}
 }
 
-// playAgent compacts the agent's history when that has grown to 100,000 tokens.
+// playAgent is an autonomous agent. It compacts its history when that has grown to 100,000 tokens.
 func playAgent(s *speaker) {
 	d, system := s.named().draw, s.history
 	s.read(d.tokens(6000, 1, 50_000))

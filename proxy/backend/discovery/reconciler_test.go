@@ -199,18 +199,18 @@ func TestSourceThatBecomesEmptyIsWarnedOf(t *testing.T) {
 		k.sources[0].say()
 		k.sources[0].say()
 		if k.logs.count(gone) != 1 || k.logs.count("source=source-0 backends=2 drained_in=30s") != 1 || k.logs.count(back) != 0 {
-			t.Errorf("want one warning with what goes:\n%s", k.logs)
+			t.Errorf("want one warning with the number of drained backends:\n%s", k.logs)
 		}
 		k.sources[0].say("a")
 		k.sources[0].say("a", "b")
 		if k.logs.count(back) != 1 {
-			t.Errorf("want one line for what is back:\n%s", k.logs)
+			t.Errorf("want one line about the recovery:\n%s", k.logs)
 		}
 		k.sources[0].say()
 		advanceTime(emptyGrace + 2*time.Second)
 		k.sources[0].say("a")
 		if k.logs.count(gone) != 2 || k.logs.count(back) != 1 {
-			t.Errorf("want a second warning and no word of being in time:\n%s", k.logs)
+			t.Errorf("want a second warning and no line about a recovery:\n%s", k.logs)
 		}
 	})
 }
@@ -485,7 +485,7 @@ func TestListedBackendReplacesOnlyAnUnhealthyLearnedCopyOfItsServer(t *testing.T
 		running backend.Status
 		want    []action
 	}{
-		"shut out":       {backend.Status{URL: listed.URL, Learned: true, Health: "unhealthy"}, []action{actionForget, actionAdd}},
+		"unhealthy":      {backend.Status{URL: listed.URL, Learned: true, Health: "unhealthy"}, []action{actionForget, actionAdd}},
 		"healthy":        {backend.Status{URL: listed.URL, Learned: true, Health: "healthy"}, nil},
 		"another server": {backend.Status{URL: "http://b:8000", Learned: true, Health: "unhealthy"}, nil},
 		"configured":     {backend.Status{URL: listed.URL, Health: "unhealthy"}, nil},

@@ -20,7 +20,7 @@ func TestSettingsAndBackendsOutliveTheirSourceAndArePassedOn(t *testing.T) {
 		c := w.start("c", nil)
 		c.wantChat("acme", "gpt", 200)
 		if problem := c.finding("no_live_source"); problem != "" {
-			t.Errorf("within the time of a restart: %s", problem)
+			t.Errorf("reported while the node may only be restarting: %s", problem)
 		}
 		b.leave()
 		time.Sleep(40 * time.Second)
@@ -63,7 +63,7 @@ func TestBackendsStayWhileDiscoveryFailsAfterARestart(t *testing.T) {
 	})
 }
 
-func TestRestartWithOnlyDeadEnginesWithdrawsNothingAndIsNotReady(t *testing.T) {
+func TestRestartWithOnlyDeadEnginesRemovesNoBackendAndIsNotReady(t *testing.T) {
 	inWorld(t, 29, func(w *world) {
 		engines := w.engines("e1", "e2")
 		file := settings{"discover": []string{"file:" + w.write("found.yaml", engines[:1])}}
@@ -105,7 +105,9 @@ func TestEnginesThatHaveNeverWorkedOutliveTheirSourceToo(t *testing.T) {
 	})
 }
 
-func TestDepartedNodesBackendsAreReplacedOnlyByAnOverlappingList(t *testing.T) {
+// Nodes a and b list the same backends, so a's edit also replaces the list of the departed b. The
+// backend that only d has listed stays.
+func TestEditReplacesOnlyTheDepartedNodesListThatItOverlapped(t *testing.T) {
 	inWorld(t, 22, func(w *world) {
 		engines := w.engines("e1", "e2", "e3", "e4")
 		w.startReady("a", settings{"backend": engines[:2]})
@@ -251,7 +253,7 @@ func TestNodeIsNotReadyWhileAnEngineOfAModelRefusesItsKey(t *testing.T) {
 	})
 }
 
-func TestStatusNamesANodeThatHasNeverReachedItsJoin(t *testing.T) {
+func TestStatusNamesANodeThatHasNeverReachedItsJoinAddress(t *testing.T) {
 	inWorld(t, 28, func(w *world) {
 		file := settings{"backend": w.engines("e1")}
 		w.seeds = []string{"alone"}

@@ -42,7 +42,7 @@ func (w *world) wantWeights(when, want string) {
 	}
 }
 
-// roll restarts a and b in turn with these backends, as a StatefulSet does.
+// roll starts or restarts b and then a with these backends, as a StatefulSet does.
 func (w *world) roll(backends ...settings) {
 	for _, name := range []string{"b", "a"} {
 		if g := w.nodes[name]; g != nil {
@@ -54,7 +54,7 @@ func (w *world) roll(backends ...settings) {
 	}
 }
 
-func TestAdditionEndsWhenAReloadListsTheBackend(t *testing.T) {
+func TestFileTakesOverABackendThatTheAdminAPIAdded(t *testing.T) {
 	for _, kind := range []string{"configuration", "discovery file"} {
 		inWorld(t, 50, func(w *world) {
 			e := w.engines("e1", "e2")
@@ -81,7 +81,7 @@ func TestAdditionEndsWhenAReloadListsTheBackend(t *testing.T) {
 	}
 }
 
-func TestCommandsLastThroughRolloutsUntilTheFilesAgree(t *testing.T) {
+func TestAdminChangesSurviveRestartsUntilTheFilesMatchThem(t *testing.T) {
 	inWorld(t, 51, func(w *world) {
 		e := w.engines("e1", "e2", "e3")
 		w.roll(e[0], e[1])
