@@ -213,6 +213,25 @@ func TestANewNodeIsReadyOnlyWhenItKnowsWhatOthersKnow(t *testing.T) {
 	})
 }
 
+// A node that has not heard of a restart yet still sends blocks of the old generation.
+func TestBlocksFromBeforeARestartAreIgnored(t *testing.T) {
+	inBubble(t, 8, func(w *world) {
+		w.start(2, 2, nil)
+		w.Eventually("together", 5*time.Second, w.together)
+		late, informed := w.Nodes[0], w.Nodes[1]
+		late.Host.SetStreamDelay(100 * time.Millisecond)
+		turn := path(9, 30)
+		late.learn(0, turn)
+		late.learn(1, turn)
+		time.Sleep(50 * time.Millisecond)
+		informed.c.Restarted(informed.fleet.number("b1"))
+		time.Sleep(time.Second)
+		if kept, restarted := informed.matched(0, turn), informed.matched(1, turn); kept != 30 || restarted != 0 {
+			t.Errorf("%d blocks on the backend that kept running, and %d on the restarted one; want 30 and 0", kept, restarted)
+		}
+	})
+}
+
 func TestARestartedBackendIsEmptyEverywhere(t *testing.T) {
 	inBubble(t, 8, func(w *world) {
 		w.start(3, 4, nil)

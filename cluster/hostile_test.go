@@ -23,6 +23,7 @@ import (
 	"kvca/cluster/wire"
 	"kvca/cmd/kvca/test/simtest"
 	"kvca/cmd/kvca/test/simtest/longtest"
+	"kvca/state/blockmap"
 )
 
 // rogue is a fake node that links with real ones and sends arbitrary frames.
@@ -358,15 +359,23 @@ func TestDroppedUpdatesAreFetchedAgain(t *testing.T) {
 func TestPeerThatMissedUpdatesRepairsItsMap(t *testing.T) {
 	longtest.SkipIfShort(t)
 	inBubble(t, 25, func(w *world) {
-		w.start(2, 2, nil)
+		w.start(2, 2, func(c *Config) {
+			var err error
+			if c.Map, err = blockmap.New(blockmap.Config{MaxBytes: 96 << 20, TTL: testTTL}); err != nil {
+				t.Fatal(err)
+			}
+		})
 		w.Eventually("together", 5*time.Second, w.together)
 		n0, n1 := w.Nodes[0], w.Nodes[1]
 		n1.Host.Pause()
-		for i := range 1000 {
-			n0.learn(i%2, path(uint64(i), 120))
-			if i%100 == 0 {
+		for i := range 600 { // 4.8 MB of hashes, where a link queues 4 MiB
+			n0.learn(i%2, path(uint64(i), 1000))
+			if i%20 == 0 {
 				time.Sleep(20 * time.Millisecond)
 			}
+		}
+		if got := valueOf(n0.c.metrics.overflows); got != 1 {
+			t.Errorf("%v overflows, want 1", got)
 		}
 		n1.Host.Resume()
 		w.Eventually("together", 20*time.Second, w.together)

@@ -248,6 +248,13 @@ func TestFallbacksRefusalNeverHidesTheFirstModelsError(t *testing.T) {
 		addFallbacks(f)
 		f.want(f.ask(chatPath, chat("hi")), 429, "engine says 429")
 	}, withTwoFallbacks)
+	inVirtualFleet(t, "queue timeout", func(f *rig) {
+		f.add("own", delayed(15*time.Minute, chatAnswer))
+		addFallbacks(f)
+		running := f.begin(chatPath, chat("long"))
+		f.want(f.ask(chatPath, chat("hi")), 429, "queue_timeout", "fallback")
+		f.want(<-running, 200)
+	}, withTwoFallbacks, withQueue(1), with(func(c *rigConfig) { c.Overflows = []string{"m"} }))
 	inVirtualFleet(t, "broken", func(f *rig) {
 		f.add("own", delayed(time.Second, aborts))
 		addFallbacks(f)
