@@ -102,7 +102,7 @@ func scrapedCapacity(t *testing.T, cfg engine.ServerConfig) fleet.Capacity {
 	return fleet.Capacity{}
 }
 
-// A test in package engine checks the simulated server's metrics against those of a real vLLM.
+// A test in package engine checks the simulated server's metrics against a real vLLM's metrics.
 func TestSimulatedCapacityMatchesWhatAGatewayScrapes(t *testing.T) {
 	for name, cfg := range hybrids {
 		for _, size := range []struct {

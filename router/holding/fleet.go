@@ -59,7 +59,7 @@ type Cache struct {
 	Size session.Usage
 	// MayHoldMore is true if Size is only a lower bound. MayHoldLess is true if Size may be too high, because the model
 	// also stores state checkpoints in the cache. A running request does not pin its checkpoints, so in a nearly full
-	// cache each prefill evicts those of the other residents, and all of them keep missing.
+	// cache each prefill evicts the other residents' prompts, and all of them keep missing.
 	MayHoldMore, MayHoldLess bool
 	// Generation changes when the cache is emptied.
 	Generation uint64

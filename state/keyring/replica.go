@@ -65,7 +65,7 @@ func (r *Replica) Revoke(hash string, now time.Time) {
 	r.trim()
 }
 
-// RevokeUnlisted revokes those of some keys that no node's file has.
+// RevokeUnlisted revokes each of the given keys that is in no node's file.
 func (r *Replica) RevokeUnlisted(hashes []string, now time.Time) {
 	for _, text := range append(r.listings(), r.lastFile) {
 		if l := readListing(text); l != nil {

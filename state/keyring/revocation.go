@@ -131,7 +131,7 @@ func (r *ring) openRevocations(hash string) []revocation {
 }
 
 // revoke also counts for a key that is revoked already, since a node in another partition may have
-// restored it. The new revocation replaces those of the same origin, except the key's first one.
+// restored it. The new revocation replaces earlier ones of that origin, except the key's first one.
 func (r *ring) revoke(hash, origin string, now int64) {
 	e, open := r.get(revokedPrefix+hash), r.openRevocations(hash)
 	e.Name = revokedPrefix + hash

@@ -156,9 +156,9 @@ const (
 
 // Demand says how a waiter's need differs between backends, as package kvca/router/queue/admission has it.
 type Demand struct {
-	// Prompt and Prefill are those of its Need on a backend that is no home and runs none of the prefixes.
+	// Prompt and Prefill come from its Need on a backend that is no home and runs none of the prefixes.
 	Prompt, Prefill int64
-	// Length is that of its whole prompt, in bytes of CBR. Prompt is memory, and may be far more or less.
+	// Length measures its whole prompt, in bytes of CBR. Prompt is memory, and may be far more or less.
 	Length   int64
 	Homes    []Home
 	Prefixes []Prefix
@@ -180,7 +180,7 @@ type Home struct {
 
 // Prefix is a beginning of the prompt that other requests may keep in an engine's memory.
 type Prefix struct {
-	// Hash is that of its last block, and Bytes its length in CBR.
+	// Hash is its last block's hash, and Bytes its length in CBR.
 	Hash  uint64
 	Bytes int64
 }

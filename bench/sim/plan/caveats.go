@@ -9,7 +9,7 @@ import (
 	"kvca/bench/sim/recording"
 )
 
-// These are the caveats that a plan can have, in addition to those of its recording.
+// These are the caveats that a plan can have, in addition to its recording's caveats.
 const (
 	caveatPoorMatch = "poor match"
 	caveatUntested  = "untested speeds"

@@ -151,7 +151,7 @@ const (
 	leastError = 0.002
 )
 
-// comparison compares the recorded times per token with those of one simulation. It predicts the
+// comparison compares the recorded times per token with one simulation's times. It predicts the
 // simulation's result for other growths without running it again: each response keeps its engine's
 // load, and its time scales with the step time at that load.
 type comparison struct {

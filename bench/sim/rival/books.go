@@ -5,7 +5,7 @@ import (
 )
 
 // books track the loads as each gateway knows them. A gateway sees its own bookings at once. It
-// sees those of the others after the delay if loads are shared, and otherwise never.
+// sees the others' requests after the delay if loads are shared, and otherwise never.
 type books struct {
 	shared  bool
 	delay   time.Duration

@@ -240,7 +240,7 @@ func (s *Service) ExcludeWithoutShare(q *query.Request, backends []*fleet.Backen
 }
 
 // KeepOnSide restricts the request to the first of its sides that has a backend of the best
-// eligibility. A side without its own prefill or decode engines uses those of the next side.
+// eligibility. A side without its own prefill or decode engines uses the next side's engines.
 // KeepOnSide reports whether the request inherits the side of an earlier turn regardless of its
 // key, because it continues a stored response or extends a cached prompt.
 func (s *Service) KeepOnSide(q *query.Request, backends []*fleet.Backend, key SideKey) (inheritsSide bool) {

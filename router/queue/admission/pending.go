@@ -59,7 +59,7 @@ func addCount(counts map[string]int, name string, n int) {
 	}
 }
 
-// Count returns the pending requests of a pool, and those of its group.
+// Count returns the pending requests of a pool, and of its whole group.
 func (p *Pending) Count(pool, group string, now time.Time) (ofPool, ofGroup int) {
 	p.expire(now)
 	return p.inPool[pool], p.inGroup[group]
