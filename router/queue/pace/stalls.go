@@ -65,14 +65,16 @@ func (s *stalls) addTokens(tokens, seconds, step float64) {
 }
 
 // learnSpeed sets the speed to what the stalls show, but to no less than least. assumed is the prior. isHeld says that
-// lower priorities get almost no prefill, so nothing tests a higher speed, and the speed must not rise.
+// lower priorities get almost no prefill, so they don't test a higher speed. The speed then rises only as far as the
+// streams' own prompts prove it, without the prior.
 func (s *stalls) learnSpeed(assumed, least float64, isHeld bool) {
 	duty := 1 - s.inSteps()
 	weight := assumedDuty * assumedDuty / (assumedDuty + duty)
 	shown := (s.prefillRate() + weight*assumed) / (duty + weight)
-	most := cmp.Or(s.speed, assumed)
-	if !isHeld {
-		most *= 1 + speedRise
+	before := cmp.Or(s.speed, assumed)
+	most := before * (1 + speedRise)
+	if isHeld {
+		most = min(most, max(before, s.prefillRate()/(duty+assumedDuty)))
 	}
 	s.speed = min(max(shown, least), most)
 }

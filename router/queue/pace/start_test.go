@@ -155,18 +155,32 @@ func TestUnevenStepsWithFewPromptsDoNotLowerTheProvenSpeed(t *testing.T) {
 	}
 }
 
+// At such a speed, the streams' own prompts seem to take all of the engine's time.
+func TestBatchRecoversFromASpeedThatIsFarTooLow(t *testing.T) {
+	r := newRig(0)
+	r.ownDuty = 0.1
+	r.prompt = 1000
+	r.stalls.speed = trueSpeed / 100
+	r.run(2 * time.Minute)
+	if _, batch := r.run(time.Minute); batch < 0.25 {
+		t.Errorf("the batch gets %.3f of the time, at a speed of %.0f", batch, r.stalls.speed)
+	}
+}
+
 func TestSpeedRisesOnlyAsFarAsItIsSafe(t *testing.T) {
 	for name, c := range map[string]struct {
-		step   float64 // the step time, for a token that takes 1 s
-		isHeld bool
-		want   float64
+		prefill float64 // booked in a second, of which stalls take 10 %
+		isHeld  bool
+		want    float64
 	}{
-		"few stalls":   {step: 0.9, want: 1080},
-		"a held batch": {step: 0.9, isHeld: true, want: 1000},
+		"many prompts":                     {prefill: 5000, want: 1080},
+		"few prompts":                      {prefill: 120, want: 1080},
+		"many prompts beside a held batch": {prefill: 5000, isHeld: true, want: 1080},
+		"few prompts beside a held batch":  {prefill: 120, isHeld: true, want: 1000},
 	} {
 		s := stalls{speed: 1000}
-		s.addPrefill(5000, 1)
-		s.addTokens(1, 1, c.step)
+		s.addPrefill(c.prefill, 1)
+		s.addTokens(1, 1, 0.9)
 		s.learnSpeed(5000, 0, c.isHeld)
 		if math.Abs(s.speed-c.want) > 0.1 {
 			t.Errorf("%s: the speed goes from 1000 to %v, want %v", name, s.speed, c.want)

@@ -54,20 +54,17 @@ type Learner struct {
 	slots    slotSearch
 	scarcity scarcity
 	hasQueue bool
-	// hasOldQueue is true from InheritLoad until a reading shows no queue, at most until oldUntil.
-	hasOldQueue bool
-	oldUntil    time.Duration
+	oldUntil time.Duration // the end of the inherited load
 }
 
 // oldRequestTime is how long the requests from before InheritLoad are assumed to run.
 const oldRequestTime = time.Minute
 
 // InheritLoad says that the engine has requests that were neither queued nor booked. Their queue would look like a low
-// prefill speed, and their memory like a high ratio. So no such estimate outlasts a reading while they remain.
-func (l *Learner) InheritLoad(now time.Duration) {
-	l.hasOldQueue = true
-	l.oldUntil = now + oldRequestTime
-}
+// prefill speed, and their memory like a high ratio. So while they may remain, neither the ratio nor a speed below the
+// model's outlasts a reading. A reading without a queue does not end that time, because the metrics may be older than
+// the requests, and preemptions can bring the queue back.
+func (l *Learner) InheritLoad(now time.Duration) { l.oldUntil = now + oldRequestTime }
 
 // HasInheritedLoad reports whether requests from before InheritLoad may still run.
 func (l *Learner) HasInheritedLoad(now time.Duration) bool { return now < l.oldUntil }
@@ -95,10 +92,9 @@ func (l *Learner) Read(e *Engine, r *Reading) (isPrefillOver bool) {
 	if l.HasInheritedLoad(r.At) {
 		l.gauge = gauge{}
 		l.speed.uncounted = 0
-	}
-	if l.hasOldQueue {
-		l.speed.rate, l.speed.rise = 0, 0
-		l.hasOldQueue = l.hasQueue && l.HasInheritedLoad(r.At)
+		if l.speed.rate < e.PrefillRate {
+			l.speed.rate, l.speed.rise = 0, 0
+		}
 	}
 	l.gauge.read(e, r)
 	l.slots.read(e, r)

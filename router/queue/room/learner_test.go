@@ -501,3 +501,26 @@ func TestNoSpeedOrRatioIsLearnedFromInheritedLoad(t *testing.T) {
 		}
 	}
 }
+
+// The metrics may be older than a flood, and preemptions bring a queue back.
+func TestInheritedQueueThatShowsLateDoesNotLowerTheSpeed(t *testing.T) {
+	var l Learner
+	l.InheritLoad(0)
+	e := Engine{Memory: 1e6, PrefillRate: 40_000, Sequences: 20, Prompts: 30_000}
+	l.AddBooking(&Size{Length: 30_000, Sequences: 1, BytesPerToken: 4}, 30_000, true)
+	speedAfter := func(from, to time.Duration) float64 {
+		for at := from; at < to; at += time.Second {
+			l.Read(&e, &Reading{At: at, HasGauges: true, Usage: 0.6, Running: 10, Waiting: 10, PromptsFillSteps: true})
+		}
+		complete := e
+		l.Complete(&complete, to)
+		return complete.PrefillRate
+	}
+	l.Read(&e, &Reading{HasGauges: true})
+	if got := speedAfter(time.Second, oldRequestTime); got < speedCut*e.PrefillRate {
+		t.Errorf("the speed has fallen from %.0f to %.0f beside inherited load", e.PrefillRate, got)
+	}
+	if got := speedAfter(oldRequestTime, 2*oldRequestTime); got > e.PrefillRate/10 {
+		t.Errorf("the speed is still %.0f after a minute with the gateway's own queue", got)
+	}
+}
