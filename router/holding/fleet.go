@@ -324,11 +324,11 @@ func (f *Fleet) hasRoom(bytes int64) bool {
 }
 
 // takes reports whether a cache can accept a new session of the given size. A full cache accepts it too if its engine
-// has been idle for at least minIdle, and for as long as it would take to recompute what the new session evicts.
+// is idle, and its idle time since the last admission would have been enough to recompute what the new session evicts.
+// So a session that needs most of a cache does not block the queue beside engines with spare time.
 func (f *Fleet) takes(c *Cache, bytes int64) bool {
-	longIdle := f.Now - max(prefillTime(float64(bytes), f.PrefillRate), minIdle)
+	isIdle := c.usage.Running == 0 && c.usage.IdleTime(f.Now) >= max(prefillTime(float64(bytes), f.PrefillRate), minIdle)
 	bytes = min(bytes, int64(maxNeed*float64(c.limit.Bytes)))
-	isIdle := c.usage.Running == 0 && c.usage.IdleSince <= longIdle
 	return isIdle || c.excess(c.usage.Usage, bytes) == 0
 }
 
