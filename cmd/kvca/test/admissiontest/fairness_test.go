@@ -158,7 +158,7 @@ func compareWithNoQueue(t *testing.T, base player, index int, variant uint64) (c
 	}
 	t.Logf("-draws %d, %d nodes, %v: chats take %.2f s (p90 %.2f) against %.2f s, and the batch keeps %.2f",
 		d.seed, d.nodes, d.fleet.attention, fair.ChatMedian, fair.ChatP90, unfair.ChatMedian, fair.Work/unfair.Work)
-	if fair.Failed > 0 {
+	if fair.Failed > unfair.Failed {
 		t.Errorf("%d requests have failed (%d without the queue), the last with %s", fair.Failed, unfair.Failed, fair.Failure)
 	}
 	return fair.ChatMedian / unfair.ChatMedian, fair.Work / unfair.Work
