@@ -206,7 +206,7 @@ func (t *Turn) mayRun(f *Fleet, isLate bool) bool {
 // the next session, and so on. Queueing the request stops this cascade at its start.
 //
 // A waiter that is released into a full engine would wait there until enough running responses end, and could miss its
-// deadline. So shortly before a release, the running requests may fill the cache only up to tightFill.
+// deadline. So shortly before a release, the running requests of at least one cache must stay within tightFill.
 func (t *Turn) yields(f *Fleet) bool {
 	p := &t.place
 	if f.HasWaiters() && (p.Stay > maxStay || p.Stay > minStay && (f.Table.OwesPlace(p) || t.rotates(f))) {
@@ -214,13 +214,12 @@ func (t *Turn) yields(f *Fleet) bool {
 		return true
 	}
 	home := f.find(p.Cache)
-	running := session.Usage{Sessions: home.usage.Running, Bytes: home.usage.RunningBytes}
 	isEvicted := !t.isCached && home.fill(home.usage.Usage) > tightFill
 	mostFill := 1.0
-	if t.schedule.isReleaseNear && f.HasWaiters() && f.state.LongestWaitClass <= p.Owner.Class {
+	if t.schedule.isReleaseNear && f.HasWaiters() && f.state.LongestWaitClass <= p.Owner.Class && f.othersAreTight(home) {
 		mostFill = tightFill
 	}
-	return isEvicted || running.Sessions > 0 && home.fill(running.With(p.Bytes)) > mostFill
+	return isEvicted || home.usage.Running > 0 && home.fill(home.running().With(p.Bytes)) > mostFill
 }
 
 // rotates reports whether a resident should give its place to a waiter, so that all sessions make progress in

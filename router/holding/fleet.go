@@ -84,6 +84,11 @@ func (c *Cache) fill(u session.Usage) float64 {
 	return 0
 }
 
+// running returns what the running turns use of the cache.
+func (c *Cache) running() session.Usage {
+	return session.Usage{Sessions: c.usage.Running, Bytes: c.usage.RunningBytes}
+}
+
 // excess returns how far a new session of the given size would overfill the cache beside others, as a multiple of the
 // session's own size.
 func (c *Cache) excess(others session.Usage, bytes int64) float64 {
@@ -297,6 +302,16 @@ func (f *Fleet) find(name session.Cache) *Cache {
 		}
 	}
 	return nil
+}
+
+// othersAreTight reports whether running turns fill all caches other than c beyond tightFill.
+func (f *Fleet) othersAreTight(c *Cache) bool {
+	for i := range f.Caches {
+		if other := &f.Caches[i]; other != c && other.fill(other.running()) <= tightFill {
+			return false
+		}
+	}
+	return true
 }
 
 // Admits reports whether the next waiter, which needs the given number of bytes, can be admitted.

@@ -266,6 +266,35 @@ func TestResidentsLeaveMemoryForARequestThatIsAboutToBeReleased(t *testing.T) {
 	}
 }
 
+func TestResidentLeavesNoMemoryForAReleaseIfAnotherEngineHasSome(t *testing.T) {
+	g := newPlaceRig(t, 2)
+	g.auto = true
+	var residents []*agent
+	for range 2 * agentsThatEnter {
+		a := g.agent(agentBytes)
+		a.enter()
+		residents = append(residents, a)
+	}
+	waiter := g.agent(2 * agentBytes)
+	waiter.timeout = place.MinAutoTimeout
+	if !waiter.ask() {
+		t.Fatal("a new agent does not wait")
+	}
+	g.Clock += 75 * time.Second
+	a := residents[0]
+	for _, other := range residents[1:] {
+		if other.ticket.Backend == a.ticket.Backend {
+			t.Cleanup(func() { other.ticket.Close() })
+		} else {
+			other.end()
+		}
+	}
+	a.end()
+	if a.grow(agentBytes / 2); a.ask() {
+		t.Error("the resident yields")
+	}
+}
+
 func TestQueueingStopsWhileAdmittedSessionsMiss(t *testing.T) {
 	for name, c := range map[string]struct {
 		cached    int64 // as responses report it
