@@ -54,17 +54,24 @@ type Learner struct {
 	slots    slotSearch
 	scarcity scarcity
 	hasQueue bool
-	oldUntil time.Duration // the end of the inherited load
+	// hasOldQueue is true from InheritLoad until a reading shows no queue. It has no effect after oldUntil.
+	hasOldQueue bool
+	oldUntil    time.Duration
 }
 
 // oldRequestTime is how long the requests from before InheritLoad are assumed to run.
 const oldRequestTime = time.Minute
 
 // InheritLoad says that the engine has requests that were neither queued nor booked. Their queue would look like a low
-// prefill speed, and their memory like a high ratio. So while they may remain, neither the ratio nor a speed below the
-// model's outlasts a reading. A reading without a queue does not end that time, because the metrics may be older than
-// the requests, and preemptions can bring the queue back.
-func (l *Learner) InheritLoad(now time.Duration) { l.oldUntil = now + oldRequestTime }
+// prefill speed, and their memory like a high ratio. So no such estimate outlasts a reading while they remain.
+//
+// A reading without a queue does not prove that they are gone, because the metrics may be older than the requests, and
+// preemptions can bring the queue back. After such a reading, the speed may still fall only to the model's measured
+// speed. A default speed is no such floor, because it may be several times too high.
+func (l *Learner) InheritLoad(now time.Duration) {
+	l.hasOldQueue = true
+	l.oldUntil = now + oldRequestTime
+}
 
 // HasInheritedLoad reports whether requests from before InheritLoad may still run.
 func (l *Learner) HasInheritedLoad(now time.Duration) bool { return now < l.oldUntil }
@@ -92,9 +99,10 @@ func (l *Learner) Read(e *Engine, r *Reading) (isPrefillOver bool) {
 	if l.HasInheritedLoad(r.At) {
 		l.gauge = gauge{}
 		l.speed.uncounted = 0
-		if l.speed.rate < e.PrefillRate {
+		if l.hasOldQueue || e.HasMeasuredRate && l.speed.rate < e.PrefillRate {
 			l.speed.rate, l.speed.rise = 0, 0
 		}
+		l.hasOldQueue = l.hasOldQueue && l.hasQueue
 	}
 	l.gauge.read(e, r)
 	l.slots.read(e, r)

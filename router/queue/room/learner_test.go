@@ -503,24 +503,26 @@ func TestNoSpeedOrRatioIsLearnedFromInheritedLoad(t *testing.T) {
 }
 
 // The metrics may be older than a flood, and preemptions bring a queue back.
-func TestInheritedQueueThatShowsLateDoesNotLowerTheSpeed(t *testing.T) {
-	var l Learner
-	l.InheritLoad(0)
-	e := Engine{Memory: 1e6, PrefillRate: 40_000, Sequences: 20, Prompts: 30_000}
-	l.AddBooking(&Size{Length: 30_000, Sequences: 1, BytesPerToken: 4}, 30_000, true)
-	speedAfter := func(from, to time.Duration) float64 {
-		for at := from; at < to; at += time.Second {
-			l.Read(&e, &Reading{At: at, HasGauges: true, Usage: 0.6, Running: 10, Waiting: 10, PromptsFillSteps: true})
+func TestInheritedQueueThatShowsLateDoesNotLowerAMeasuredSpeed(t *testing.T) {
+	for _, isMeasured := range []bool{false, true} {
+		var l Learner
+		l.InheritLoad(0)
+		e := Engine{Memory: 1e6, PrefillRate: 40_000, HasMeasuredRate: isMeasured, Sequences: 20, Prompts: 30_000}
+		l.AddBooking(&Size{Length: 30_000, Sequences: 1, BytesPerToken: 4}, 30_000, true)
+		speedAfter := func(from, to time.Duration) float64 {
+			for at := from; at < to; at += time.Second {
+				l.Read(&e, &Reading{At: at, HasGauges: true, Usage: 0.6, Running: 10, Waiting: 10, PromptsFillSteps: true})
+			}
+			complete := e
+			l.Complete(&complete, to)
+			return complete.PrefillRate
 		}
-		complete := e
-		l.Complete(&complete, to)
-		return complete.PrefillRate
-	}
-	l.Read(&e, &Reading{HasGauges: true})
-	if got := speedAfter(time.Second, oldRequestTime); got < speedCut*e.PrefillRate {
-		t.Errorf("the speed has fallen from %.0f to %.0f beside inherited load", e.PrefillRate, got)
-	}
-	if got := speedAfter(oldRequestTime, 2*oldRequestTime); got > e.PrefillRate/10 {
-		t.Errorf("the speed is still %.0f after a minute with the gateway's own queue", got)
+		l.Read(&e, &Reading{HasGauges: true})
+		if got := speedAfter(time.Second, oldRequestTime); got >= speedCut*e.PrefillRate != isMeasured {
+			t.Errorf("measured: %t; the speed has gone from %.0f to %.0f beside inherited load", isMeasured, e.PrefillRate, got)
+		}
+		if got := speedAfter(oldRequestTime, 2*oldRequestTime); got > e.PrefillRate/10 {
+			t.Errorf("measured: %t; the speed is still %.0f after a minute with the gateway's own queue", isMeasured, got)
+		}
 	}
 }
