@@ -138,9 +138,14 @@ func TestTenantSettingsAndFlexActWithoutMaxActive(t *testing.T) {
 				other.key, other.flex = "other", c.flex
 				f.keepSending(smallScript)
 				f.keepSending(other)
-				time.Sleep(25 * time.Second)
-				if waiting, failed := f.waiting(), f.failed.Load(); waiting > 0 != c.queues || failed > 0 {
-					t.Errorf("%d requests wait, and %d have failed", waiting, failed)
+				time.Sleep(15 * time.Second)
+				waiting := f.waiting()
+				for range 10 { // the queue may be empty for a moment, while the prefill speed is learned
+					time.Sleep(time.Second)
+					waiting = max(waiting, f.waiting())
+				}
+				if failed := f.failed.Load(); waiting > 0 != c.queues || failed > 0 {
+					t.Errorf("up to %d requests wait, and %d have failed", waiting, failed)
 				}
 			})
 		})
