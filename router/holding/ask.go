@@ -204,9 +204,6 @@ func (t *Turn) mayRun(f *Fleet, isLate bool) bool {
 // the gateway, chooses which prompts to evict. The resident would miss if its prompt is already evicted, or if it would
 // have to wait inside the engine while running requests overwrite the prompt. Recomputing the prompt would then evict
 // the next session, and so on. Queueing the request stops this cascade at its start.
-//
-// A waiter that is released into a full engine would wait there until enough running responses end, and could miss its
-// deadline. So shortly before a release, the running requests of at least one cache must stay within tightFill.
 func (t *Turn) yields(f *Fleet) bool {
 	p := &t.place
 	if f.HasWaiters() && (p.Stay > maxStay || p.Stay > minStay && (f.Table.OwesPlace(p) || t.rotates(f))) {
@@ -214,12 +211,9 @@ func (t *Turn) yields(f *Fleet) bool {
 		return true
 	}
 	home := f.find(p.Cache)
+	running := session.Usage{Sessions: home.usage.Running, Bytes: home.usage.RunningBytes}
 	isEvicted := !t.isCached && home.fill(home.usage.Usage) > tightFill
-	mostFill := 1.0
-	if t.schedule.isReleaseNear && f.HasWaiters() && f.state.LongestWaitClass <= p.Owner.Class && f.othersAreTight(home) {
-		mostFill = tightFill
-	}
-	return isEvicted || home.usage.Running > 0 && home.fill(home.running().With(p.Bytes)) > mostFill
+	return isEvicted || running.Sessions > 0 && home.fill(running.With(p.Bytes)) > 1
 }
 
 // rotates reports whether a resident should give its place to a waiter, so that all sessions make progress in

@@ -27,8 +27,6 @@ const (
 type Schedule struct {
 	// DueBy is the latest deadline among the requests that must start now.
 	DueBy time.Duration
-	// isReleaseNear is true if a request must start within twice firstTokenMargin.
-	isReleaseNear bool
 	// usualBytes is the length-weighted mean length of the model's prompts, or 0 if there are no prompts.
 	usualBytes float64
 }
@@ -48,34 +46,25 @@ func (f *Fleet) Schedule() Schedule {
 	slices.SortFunc(waiters, func(a, b session.Waiter) int { return cmp.Compare(b.Deadline, a.Deadline) })
 	start, engines := time.Duration(math.MaxInt64), time.Duration(max(len(f.Caches), 1))
 	for _, w := range waiters {
-		start = min(w.Deadline-s.longestPrefill(f, w.PromptBytes)-firstTokenMargin, start-s.prefill(f, w.PromptBytes)/engines)
+		prefill := s.prefill(f, w.PromptBytes)
+		start = min(w.Deadline-prefill-firstTokenMargin, start-prefill/engines)
 		if start <= f.Now {
 			s.DueBy = w.Deadline
 			break
 		}
 	}
-	s.isReleaseNear = start-f.Now < 2*firstTokenMargin
 	return s
 }
 
 // prefill estimates how long an engine takes to prefill the given number of bytes. Fleet.PrefillRate applies to prompts
-// of about usualBytes. Attention makes a longer prompt slower per byte, by a factor between 1 and relativeLength. The
-// estimate uses the geometric mean of these two bounds.
+// of about usualBytes. Attention makes a longer prompt slower per byte, by a factor between 1 and length/usualBytes.
+// The estimate uses the geometric mean of these two bounds.
 func (s Schedule) prefill(f *Fleet, bytes int64) time.Duration {
-	return prefillTime(float64(bytes)*math.Sqrt(s.relativeLength(bytes)), f.PrefillRate)
-}
-
-// longestPrefill is like prefill, but uses the upper bound. Prompts of several hundred thousand tokens come close to it.
-func (s Schedule) longestPrefill(f *Fleet, bytes int64) time.Duration {
-	return prefillTime(float64(bytes)*s.relativeLength(bytes), f.PrefillRate)
-}
-
-// relativeLength returns a prompt's length as a multiple of usualBytes, and at least 1.
-func (s Schedule) relativeLength(bytes int64) float64 {
-	if s.usualBytes == 0 {
-		return 1
+	length := float64(bytes)
+	if s.usualBytes > 0 {
+		length *= math.Sqrt(max(length/s.usualBytes, 1))
 	}
-	return max(float64(bytes)/s.usualBytes, 1)
+	return prefillTime(length, f.PrefillRate)
 }
 
 // HasTimeToWait reports whether a request can be queued and still get its first token by its deadline.

@@ -23,7 +23,7 @@
 //
 // Under --session-wait auto, a waiter has a deadline for its first token. Schedule releases the waiter as late as
 // possible, even if no cache has space, and Turn.Lateness steers it away from engines with a backlog. Before it comes
-// to that, residents take turns giving up their places (Turn.rotates), and leave memory free for it (Turn.yields).
+// to that, residents take turns giving up their places (Turn.rotates).
 //
 // # Benefit
 //

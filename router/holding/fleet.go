@@ -84,11 +84,6 @@ func (c *Cache) fill(u session.Usage) float64 {
 	return 0
 }
 
-// running returns what the running turns use of the cache.
-func (c *Cache) running() session.Usage {
-	return session.Usage{Sessions: c.usage.Running, Bytes: c.usage.RunningBytes}
-}
-
 // excess returns how far a new session of the given size would overfill the cache beside others, as a multiple of the
 // session's own size.
 func (c *Cache) excess(others session.Usage, bytes int64) float64 {
@@ -304,16 +299,6 @@ func (f *Fleet) find(name session.Cache) *Cache {
 	return nil
 }
 
-// othersAreTight reports whether running turns fill all caches other than c beyond tightFill.
-func (f *Fleet) othersAreTight(c *Cache) bool {
-	for i := range f.Caches {
-		if other := &f.Caches[i]; other != c && other.fill(other.running()) <= tightFill {
-			return false
-		}
-	}
-	return true
-}
-
 // Admits reports whether the next waiter, which needs the given number of bytes, can be admitted.
 func (f *Fleet) Admits(bytes int64) bool {
 	onlyQuestionsWait := !f.state.HasSessions && f.state.Waiters.Sessions > 0
@@ -339,11 +324,11 @@ func (f *Fleet) hasRoom(bytes int64) bool {
 }
 
 // takes reports whether a cache can accept a new session of the given size. A full cache accepts it too if its engine
-// is idle, and its idle time since the last admission would have been enough to recompute what the new session evicts.
-// So a session that needs most of a cache does not block the queue beside engines with spare time.
+// has been idle for at least minIdle, and for as long as it would take to recompute what the new session evicts.
 func (f *Fleet) takes(c *Cache, bytes int64) bool {
-	isIdle := c.usage.Running == 0 && c.usage.IdleTime(f.Now) >= max(prefillTime(float64(bytes), f.PrefillRate), minIdle)
+	longIdle := f.Now - max(prefillTime(float64(bytes), f.PrefillRate), minIdle)
 	bytes = min(bytes, int64(maxNeed*float64(c.limit.Bytes)))
+	isIdle := c.usage.Running == 0 && c.usage.IdleSince <= longIdle
 	return isIdle || c.excess(c.usage.Usage, bytes) == 0
 }
 

@@ -224,77 +224,6 @@ func TestDisconnectChangesOnlyItsOwnSessionAndOnlyIfItLooksLikeATimeout(t *testi
 	}
 }
 
-func TestUnusuallyLongPromptIsReleasedInTimeForAQuadraticPrefill(t *testing.T) {
-	g, _ := newTurnsRig(t)
-	for range 20 {
-		g.hold()
-	}
-	a := g.agent(5 * agentBytes) // 5 s at the usual speed, and 2.9 times the usual length
-	a.timeout = 5 * time.Minute
-	a.ask()
-	if got, want := a.untilDue(), (270-15-14)*time.Second; (got - want).Abs() > time.Second {
-		t.Errorf("it waits for %v, want %v", got, want)
-	}
-}
-
-func TestResidentsLeaveMemoryForARequestThatIsAboutToBeReleased(t *testing.T) {
-	for name, c := range map[string]struct {
-		waited      time.Duration
-		paused      int
-		waiterClass uint8
-		wantYield   bool
-	}{
-		"the release is near":          {75 * time.Second, 0, 0, true},
-		"the release is far":           {45 * time.Second, 0, 0, false},
-		"there is memory for both":     {75 * time.Second, 1, 0, false},
-		"the waiter is less important": {75 * time.Second, 0, 1, false},
-	} {
-		g, residents := newTurnsRig(t)
-		waiter := g.agent(agentBytes)
-		waiter.timeout = place.MinAutoTimeout // it is released after 92 s
-		waiter.owner.Class = c.waiterClass
-		waiter.ask()
-		g.Clock += c.waited
-		for _, a := range residents[:1+c.paused] {
-			a.end()
-		}
-		a := residents[0]
-		a.grow(agentBytes / 2)
-		if got := a.ask(); got != c.wantYield {
-			t.Errorf("%s: the resident yields: %v", name, got)
-		}
-	}
-}
-
-func TestResidentLeavesNoMemoryForAReleaseIfAnotherEngineHasSome(t *testing.T) {
-	g := newPlaceRig(t, 2)
-	g.auto = true
-	var residents []*agent
-	for range 2 * agentsThatEnter {
-		a := g.agent(agentBytes)
-		a.enter()
-		residents = append(residents, a)
-	}
-	waiter := g.agent(2 * agentBytes)
-	waiter.timeout = place.MinAutoTimeout
-	if !waiter.ask() {
-		t.Fatal("a new agent does not wait")
-	}
-	g.Clock += 75 * time.Second
-	a := residents[0]
-	for _, other := range residents[1:] {
-		if other.ticket.Backend == a.ticket.Backend {
-			t.Cleanup(func() { other.ticket.Close() })
-		} else {
-			other.end()
-		}
-	}
-	a.end()
-	if a.grow(agentBytes / 2); a.ask() {
-		t.Error("the resident yields")
-	}
-}
-
 func TestQueueingStopsWhileAdmittedSessionsMiss(t *testing.T) {
 	for name, c := range map[string]struct {
 		cached    int64 // as responses report it
@@ -393,7 +322,6 @@ func TestSessionRotatesOnlyOnceItsResponsesHaveMadeUpForItsWait(t *testing.T) {
 	g.hold()
 	g.Clock += 8 * time.Minute
 	residents[0].request.Place.Close(false)
-	residents[1].request.Place.Close(false) // leaves memory for the release of the other waiter
 	a.request.Place.Enter(g.Members)
 	responses := 0
 	for waits := false; !waits && responses < 100; waits = a.ask() {

@@ -402,33 +402,6 @@ func TestIdleBackendTakesASession(t *testing.T) {
 	}
 }
 
-func TestLullsAddUpUntilTheyHavePaidForOneSession(t *testing.T) {
-	g := newPlaceRig(t, 1)
-	residents := g.fill()
-	lull := func() (hasPlace bool) {
-		for _, a := range residents {
-			a.end()
-		}
-		g.Clock += minIdle * 4 / 10
-		hasPlace = g.hasPlace()
-		for _, a := range residents {
-			a.begin()
-		}
-		g.Clock += minIdle
-		return hasPlace
-	}
-	if got := [...]bool{lull(), lull(), lull()}; got != [...]bool{false, false, true} {
-		t.Errorf("three lulls of 0.4 s make a place for a prefill of 1 s: %v", got)
-	}
-	newcomer := g.agent(agentBytes)
-	newcomer.enter()
-	t.Cleanup(func() { newcomer.ticket.Close() })
-	residents = append(residents, newcomer)
-	if lull() {
-		t.Error("the same lulls make a place for a second session")
-	}
-}
-
 // grow adds the given number of bytes to the agent's next prompt.
 func (a *agent) grow(bytes int) {
 	a.messages = append(a.messages, routertest.Text(-100-a.g.agents, bytes))

@@ -136,23 +136,13 @@ func (u *Usage) add(p *Place, sign int) {
 // CacheUsage is the space that the residents of one cache use. A shared prefix counts once.
 type CacheUsage struct {
 	Usage
-	// Running is the number of residents with a running turn.
-	Running int
-	// endedAt is when a running turn last ended. idle is the sum of the earlier gaps between running turns, since the
-	// cache last admitted a session.
-	endedAt, idle time.Duration
+	// Running is the number of residents with a running turn. IdleSince is when a running turn last ended.
+	Running   int
+	IdleSince time.Duration
 	// RunningBytes is the part of Bytes that the prompts of the running turns use.
 	RunningBytes int64
 	// Capacity is learned from the residents' hits and misses.
 	Capacity Capacity
-}
-
-// IdleTime returns for how long in total the engine has run no turn since the cache last admitted a session.
-func (u *CacheUsage) IdleTime(now time.Duration) time.Duration {
-	if u.Running > 0 {
-		return u.idle
-	}
-	return u.idle + max(now-u.endedAt, 0)
 }
 
 const (

@@ -236,14 +236,7 @@ func (t *Places) count(e *placeEntry) {
 		heap.Push(&t.models[e.Model].held, e)
 		return
 	}
-	c := t.placesOf(e.Cache)
-	if e.Stage == Running {
-		c.idle = c.IdleTime(e.At)
-		if isNewResident := e.Since == e.At; isNewResident {
-			c.idle = 0
-		}
-	}
-	c.count(&e.Place, 1)
+	t.placesOf(e.Cache).count(&e.Place, 1)
 	t.wakeWatchers(&e.Place)
 }
 
@@ -268,7 +261,7 @@ func (t *Places) uncount(e *placeEntry, now time.Duration) {
 	b := t.placesOf(e.Cache)
 	b.count(&e.Place, -1)
 	if e.Stage == Running {
-		b.endedAt = max(b.endedAt, now)
+		b.IdleSince = max(b.IdleSince, now)
 	}
 }
 
